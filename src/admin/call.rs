@@ -87,6 +87,15 @@ impl AdminCall {
         }
     }
 
+    /// The part that `offset` and `limit` select of a list that is sorted by id.
+    pub(super) fn page<T>(&self, all: Vec<T>, id: impl Fn(&T) -> String) -> Result<Vec<T>, AdminError> {
+        let limit = self.parameter("limit").map_or(Ok(usize::MAX), str::parse);
+        let limit = limit.map_err(|_| AdminError::Field { field: "limit", expected: "a whole number" })?;
+        let offset = self.parameter("offset").unwrap_or_default();
+        let start = all.partition_point(|entry| id(entry).as_str() < offset);
+        Ok(all.into_iter().skip(start).take(limit).collect())
+    }
+
     /// Parses the body, and refuses fields that `T` lacks. `T` must serialise each field that is not `None`.
     pub(super) fn body<T: DeserializeOwned + Serialize>(&self) -> Result<T, AdminError> {
         let parsed: T = serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))?;
@@ -150,6 +159,9 @@ fn asks_for_nothing(path: &str, value: &Value) -> bool {
             "roles.zone" => value == "",
             "roles.capacity" => value == 0,
             "roles.tags" => value.as_array().is_some_and(Vec::is_empty),
+            // garage-webui sends its whole form to both `CreateKey` and `ImportKey`.
+            "isImport" => value.is_boolean(),
+            "accessKeyId" | "secretAccessKey" => value == "",
             _ => false,
         }
 }

@@ -191,6 +191,12 @@ impl Endpoint {
             .accepts("search", "A name, or the beginning of an id; or give `id`")
     }
 
+    /// Declares the parameters of [`AdminCall::page`].
+    pub(super) fn paged(self) -> Endpoint {
+        self.accepts("offset", "The id at which the list begins, inclusive")
+            .accepts("limit", "The most entries to return; by default all")
+    }
+
     /// Declares a required request body.
     pub(super) fn takes<T: JsonSchema>(self) -> Endpoint {
         let schema = SchemaGenerator::subschema_for::<T>;

@@ -4,13 +4,13 @@ use super::call::AdminCall;
 use super::dates::rfc3339;
 use super::error::AdminError;
 use super::model::{
-    DiskReadsResp, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall, LocalGetNodeInfoResponse,
-    LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest,
-    LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp, RecentRequest,
-    RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute, TrafficResp, WorkerInfoResp,
+    ConnectionParameters, DiskReadsResp, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall,
+    LocalGetNodeInfoResponse, LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest,
+    LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp,
+    RecentRequest, RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute, TrafficResp, WorkerInfoResp,
     WorkerStateResp, WorkerVariable,
 };
-use super::{Admin, RunningNode, VariableError, findings, hostname};
+use super::{Admin, NodeIdentity, RunningNode, VariableError, findings, hostname};
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -30,14 +30,7 @@ use troupe_gateway::metrics::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     let node = &admin.node;
     let answered = match call {
-        LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
-            node_id: admin.identity.node.to_string(),
-            hostname: Some(hostname()),
-            garage_version: admin.identity.program.to_string(),
-            garage_features: Some(vec!["k2v".to_owned(), "lmdb".to_owned()]),
-            rust_version: env!("CARGO_PKG_RUST_VERSION").to_owned(),
-            db_engine: "lmdb".to_owned(),
-        })),
+        LocalCall::GetNodeInfo => Ok(json!(node_info(&admin.identity))),
         LocalCall::GetNodeStatistics => {
             Ok(json!(LocalGetNodeStatisticsResponse { freeform: statistics(admin).await }))
         }
@@ -113,6 +106,23 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
     let answer = answer(admin, call).await;
     line.finish(if matches!(answer, LocalAnswer::Success(_)) { "ok" } else { "failed" });
     answer
+}
+
+fn node_info(identity: &NodeIdentity) -> LocalGetNodeInfoResponse {
+    LocalGetNodeInfoResponse {
+        node_id: identity.node.to_string(),
+        hostname: Some(hostname()),
+        garage_version: identity.program.to_string(),
+        garage_features: Some(vec!["k2v".to_owned(), "lmdb".to_owned()]),
+        rust_version: env!("CARGO_PKG_RUST_VERSION").to_owned(),
+        db_engine: "lmdb".to_owned(),
+        connection_parameters: ConnectionParameters {
+            region: identity.region.clone(),
+            k2v_endpoint: identity.public.k2v_endpoint.clone(),
+            s3_endpoint: identity.public.s3_endpoint.clone(),
+            s3_use_path_style: identity.public.is_s3_path_style,
+        },
+    }
 }
 
 /// Runs a command that may wait for the disk on another thread.

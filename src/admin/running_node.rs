@@ -12,6 +12,7 @@ use troupe_backup::{BackupError, BackupRequest};
 use troupe_base::clock::WallMs;
 use troupe_base::format::FormatRange;
 use troupe_base::ids::{BucketId, NodeId};
+use troupe_config::PublicEndpoints;
 use troupe_control::AccessKey;
 use troupe_control::layout::LayoutParameters;
 use troupe_gateway::metrics::Exposition;
@@ -217,6 +218,7 @@ pub struct NodeIdentity {
     pub rpc_addr: String,
     /// The configured region, which errors name.
     pub region: String,
+    pub public: PublicEndpoints,
     /// The configured parameters, which apply to the first layout version.
     pub configured: LayoutParameters,
 }

@@ -112,9 +112,9 @@ fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path,
     text
 }
 
-/// Quotes a word for a shell, unless it has only letters and digits.
-fn quoted(word: &str) -> String {
-    if word.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+/// Quotes a word for a shell, if it needs that.
+pub(super) fn quoted(word: &str) -> String {
+    if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte)) {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))

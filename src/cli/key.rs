@@ -1,5 +1,6 @@
 use super::bucket::{Bound, bound, or_none, permission_text};
 use super::client::Client;
+use super::dev::quoted;
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text, time_from_now};
 use super::limits::REVOCATIONS_SHOWN_MAX;
@@ -8,12 +9,13 @@ use super::search::{find_bucket, find_key};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use jiff::Timestamp;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io;
 use std::num::NonZeroU64;
 use troupe_admin::model::{
     ApiKeyLimitChanges, GetKeyInfoResponse, ImportKeyRequest, KeyInfoBucketResponse, KeyPerm,
-    ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
+    ListKeysResponseItem, LocalGetNodeInfoResponse, MultiResponse, RevokeCredentialsRequest,
+    UpdateKeyRequestBody,
 };
 use troupe_base::clock::wall_now;
 use troupe_config::{Bytes, cleaned};
@@ -31,6 +33,17 @@ pub(super) enum KeyCommand {
         /// Show the secret as well
         #[arg(long)]
         show_secret: bool,
+        /// Print only the id
+        #[arg(long, conflicts_with = "show_secret")]
+        key_id: bool,
+        /// Print only the secret
+        #[arg(long, conflicts_with = "key_id")]
+        secret_key: bool,
+    },
+    /// Print an access key, the region and the public endpoints as environment variables
+    ExportEnv {
+        /// An id, a name, or the beginning of an id
+        key: String,
     },
     /// Create an access key
     Create(CreateKeyArgs),
@@ -39,6 +52,7 @@ pub(super) enum KeyCommand {
         /// An id, a name, or the beginning of an id
         key: String,
         /// The new name
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         new_name: String,
     },
     /// Set or remove an expiration or limits
@@ -123,11 +137,13 @@ pub(super) struct ImportArgs {
 pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, CliError> {
     match command {
         KeyCommand::List => list(client).await,
-        KeyCommand::Info { key, show_secret } => {
-            let shown = if show_secret { "true" } else { "false" };
-            let key = client.get("GetKeyInfo", &[("search", &key), ("showSecretKey", shown)]).await?;
-            Ok(show(&key))
+        KeyCommand::Info { key, key_id: true, .. } => Ok(bare(&find_key(client, &key).await?.access_key_id)),
+        KeyCommand::Info { key, secret_key: true, .. } => {
+            Ok(bare(&with_secret(client, &key).await?.secret_access_key.unwrap_or_default()))
         }
+        KeyCommand::Info { key, show_secret: true, .. } => Ok(show(&with_secret(client, &key).await?)),
+        KeyCommand::Info { key, .. } => Ok(show(&find_key(client, &key).await?)),
+        KeyCommand::ExportEnv { key } => export_env(client, &key).await,
         KeyCommand::Create(args) => {
             let request = UpdateKeyRequestBody {
                 name: args.name,
@@ -170,6 +186,32 @@ async fn list(client: &Client) -> Result<Report, CliError> {
     });
     let text = table(&["ID", "Created", "Name", "Expiration"], rows);
     Ok(Report::new(&keys, text).short(keys.iter().map(|key| &*key.id).collect::<Vec<_>>().join("\n")))
+}
+
+async fn with_secret(client: &Client, search: &str) -> Result<GetKeyInfoResponse, CliError> {
+    Ok(client.get("GetKeyInfo", &[("search", search), ("showSecretKey", "true")]).await?)
+}
+
+fn bare(text: &str) -> Report {
+    Report::new(&text, text).short(text)
+}
+
+/// Garage prints `AWS_DEFAULT_REGION`, and Troupe's clients read `AWS_REGION`.
+async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
+    let key = with_secret(client, search).await?;
+    let own: MultiResponse<LocalGetNodeInfoResponse> = client.get("GetNodeInfo", &[]).await?;
+    let node = own.success.values().next().map(|node| &node.connection_parameters);
+    let variables = [
+        ("AWS_ACCESS_KEY_ID", Some(&key.access_key_id)),
+        ("AWS_SECRET_ACCESS_KEY", key.secret_access_key.as_ref()),
+        ("AWS_DEFAULT_REGION", node.map(|node| &node.region)),
+        ("AWS_REGION", node.map(|node| &node.region)),
+        ("AWS_ENDPOINT_URL", node.and_then(|node| node.s3_endpoint.as_ref())),
+        ("K2V_ENDPOINT", node.and_then(|node| node.k2v_endpoint.as_ref())),
+    ];
+    let set = || variables.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?.as_str())));
+    let text = set().map(|(name, value)| format!("{name}={}", quoted(value))).collect::<Vec<_>>().join("\n");
+    Ok(Report::new(&set().collect::<Value>(), &text).short(text))
 }
 
 /// Describes a key. The short form is its id, with the secret if present, as `server --default-key-file` reads it.
@@ -305,8 +347,7 @@ pub(super) struct DelegateArgs {
 
 /// The text form sets the variables that clients read. The short form is `id:secret:token`.
 pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
-    let key: GetKeyInfoResponse =
-        client.get("GetKeyInfo", &[("search", &args.scope.key), ("showSecretKey", "true")]).await?;
+    let key = with_secret(client, &args.scope.key).await?;
     let id = &key.access_key_id;
     let cannot = |reason| CliError::CannotDelegate { key: id.clone(), reason };
     let usable: Vec<_> =

@@ -24,6 +24,7 @@ pub struct Config {
     /// Automatic creation of the first layout.
     pub bootstrap: BootstrapConfig,
     pub k2v: K2vConfig,
+    pub public: PublicEndpoints,
     /// The admin API's port. The commands use a Unix socket in `metadata_dir` instead.
     pub admin: AdminConfig,
     /// The storage settings.
@@ -92,6 +93,16 @@ pub struct K2vConfig {
     pub region: String,
     /// The TLS files; without them the port uses plain HTTP.
     pub tls: Option<TlsFiles>,
+}
+
+/// The URLs that the admin API tells applications. The node does not use them.
+#[derive(Clone, Default, Debug)]
+pub struct PublicEndpoints {
+    pub k2v_endpoint: Option<String>,
+    /// Of a Garage beside this cluster.
+    pub s3_endpoint: Option<String>,
+    /// Whether that Garage wants a bucket's name in the path, and not in the host name.
+    pub is_s3_path_style: Option<bool>,
 }
 
 /// A certificate and its key, as PEM.
@@ -231,6 +242,7 @@ impl Config {
             },
             bootstrap: BootstrapConfig::default(),
             k2v: K2vConfig { bind_addr: None, region: REGION_DEFAULT.to_owned(), tls: None },
+            public: PublicEndpoints::default(),
             admin: AdminConfig {
                 bind_addr: None,
                 admin_token: None,

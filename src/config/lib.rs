@@ -20,8 +20,8 @@ mod value;
 
 pub use config::{
     AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting, GarageConfig,
-    K2vConfig, ListenAddr, MAP_SIZE_BYTES_DEFAULT, NotAListenAddr, RequestConfig, RpcConfig, SnapshotConfig,
-    StoreConfig, TlsFiles,
+    K2vConfig, ListenAddr, MAP_SIZE_BYTES_DEFAULT, NotAListenAddr, PublicEndpoints, RequestConfig, RpcConfig,
+    SnapshotConfig, StoreConfig, TlsFiles,
 };
 pub use error::{ConfigError, Origin};
 pub use load::{DEFAULT_FILES, environment};

@@ -106,15 +106,6 @@ fn an_unknown_key_is_an_error_that_names_the_line_and_the_nearest_key() {
 }
 
 #[test]
-fn the_public_endpoints_of_garage_are_accepted_and_ignored() {
-    let text = "metadata_dir = '/m'\nreplication_factor = 1\n[k2v_api]\npublic_endpoint = 'https://k2v.example'\n\
-                [s3_api]\npublic_endpoint = 'https://s3.example'\npublic_endpoint_path_style = true";
-    let notice = "ignored, because Troupe does not have these features: k2v_api.public_endpoint, \
-                  s3_api.public_endpoint, s3_api.public_endpoint_path_style";
-    assert_eq!(parse(text, &[]).unwrap().notices, [notice]);
-}
-
-#[test]
 fn a_key_is_refused_without_the_key_that_it_needs() {
     check_error(
         "[admin]\ntls_key_file = 'k'",

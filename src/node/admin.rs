@@ -172,6 +172,7 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         program,
         rpc_addr: config.rpc.public_addr.clone().unwrap_or_else(|| rpc_addr.to_string()),
         region: config.k2v.region.clone(),
+        public: config.public.clone(),
         configured: parameters(config)?,
     };
     let tokens = PortTokens {

@@ -8,9 +8,9 @@ use troupe_harness::{Cluster, Connection, Home, Node, Request, wait_for_text};
 const NOT_AUDITED: &str = "CheckDomain CleanupIncompleteUploads GetAdminTokenInfo GetBlockInfo GetBucketInfo \
     GetBucketTotals GetClusterHealth GetClusterLayout GetClusterLayoutHistory GetClusterStatistics GetClusterStatus \
     GetCurrentAdminTokenInfo GetNodeInfo GetNodeStatistics GetPollers GetShardMap GetTop GetTraffic GetUpgradeStatus GetWorkerInfo \
-    GetWorkerVariable Health InspectObject K2vOpenApi ListAdminTokens ListBlockErrors ListBuckets ListConflicts \
-    ListDeletedBuckets ListFindings ListKeys ListLargestPartitions ListRecentRequests ListWorkers Live Metrics OpenApi \
-    PreviewClusterLayoutChanges PurgeBlocks Ready RetryBlockResync";
+    GetWorkerVariable Health InspectObject K2vOpenApi ListAdminTokens ListBlockErrors ListBuckets ListBucketsInfo ListConflicts \
+    ListDeletedBuckets ListFindings ListKeys ListKeysInfo ListLargestPartitions ListRecentRequests ListWorkers Live Metrics \
+    OpenApi PreviewClusterLayoutChanges PurgeBlocks Ready RetryBlockResync";
 
 /// A node that logs JSON, and otherwise only errors.
 fn quiet_node() -> Node {

@@ -135,6 +135,11 @@ fn every_call_of_garages_admin_api_is_served_as_described_or_says_why_not() {
             _ if call["request"].is_null() => api.admin.post(&path, &[("node", "self")], &Value::Null),
             _ => api.admin.post(&path, &[("node", "self")], &json!({ "repairType": "tables" })),
         };
+        if name == "ListBlockErrors" {
+            let id = text(&api.admin.get("/v2/GetClusterStatus", &[]).json()["nodes"][0]["id"]);
+            assert_eq!(answer.expect(200).json(), json!({ "success": { id: [] }, "error": {} }));
+            continue;
+        }
         if answer.status == 200 && call["concerns"] != "S3" {
             api.check(name, &call["response"], &answer.json());
             continue;
@@ -179,6 +184,51 @@ fn words_that_ask_for_nothing_are_accepted() {
     }
     post("RevertClusterLayout", json!({ "version": 1 })).expect(400);
     post("RevertClusterLayout", json!({ "version": 2 })).expect(200);
+}
+
+#[test]
+fn the_bodies_of_garages_web_console_provider_and_operator_are_accepted() {
+    let node = Node::dev();
+    let admin = node.admin();
+    let post = |call: &str, body: Value| admin.post(&format!("/v2/{call}"), &[], &body);
+    let form = |is_import, id, secret| json!({ "name": "app", "isImport": is_import, "accessKeyId": id, "secretAccessKey": secret });
+    post("CreateKey", form(false, "", "")).expect(200);
+    post("CreateKey", form(true, "an-old-key", "its-long-old-secret")).expect(400);
+    post("ImportKey", form(true, "an-old-key", "its-long-old-secret")).expect(200);
+    let unnamed = json!({ "name": "" });
+    let renamed = admin.post("/v2/UpdateKey", &[("id", "an-old-key")], &unnamed);
+    for answer in [renamed, post("CreateKey", unnamed)] {
+        assert_eq!(answer.expect(200).json()["name"], "Unnamed key");
+    }
+    let id = admin.get("/v2/GetClusterLayout", &[]).json()["roles"][0]["id"].clone();
+    post("UpdateClusterLayout", json!({ "parameters": { "zoneRedundancy": { "atLeast": 1 } } })).expect(200);
+    post("UpdateClusterLayout", json!({ "roles": [{ "id": id, "tags": null, "remove": true }] })).expect(200);
+    admin.get("/v2/ListBlockErrors", &[("node", "*")]).expect(200);
+}
+
+#[test]
+fn lists_have_pages_and_their_long_forms_are_the_details_of_each_entry() {
+    let node = Node::dev();
+    let admin = node.admin();
+    node.client().put("pk", "sk", None, "value").expect(204);
+    for name in ["one", "two"] {
+        admin.allow(&admin.create_bucket(name), &admin.create_key(name, "garage"), &["read"]);
+    }
+    let get =
+        |call: &str, query: &[(&str, &str)]| admin.get(&format!("/v2/{call}"), query).expect(200).json();
+    for (list, one) in [("ListKeys", "GetKeyInfo"), ("ListBuckets", "GetBucketInfo")] {
+        let short = get(list, &[]).as_array().unwrap().clone();
+        let ids: Vec<_> = short.iter().map(|entry| text(&entry["id"])).collect();
+        assert!(ids.len() == 3 && ids.is_sorted());
+        let long = ids.iter().map(|id| get(one, &[("id", id)])).collect();
+        for (call, all) in [(list.to_owned(), short), (format!("{list}Info"), long)] {
+            assert_eq!(get(&call, &[]), json!(all));
+            assert_eq!(get(&call, &[("limit", "2")]), json!(all[..2]));
+            assert_eq!(get(&call, &[("offset", &ids[1]), ("limit", "1")]), json!(all[1..2]));
+            assert_eq!(get(&call, &[("offset", &format!("{}0", ids[1]))]), json!(all[2..]));
+            admin.get(&format!("/v2/{call}"), &[("limit", "-1")]).expect(400);
+        }
+    }
 }
 
 #[test]

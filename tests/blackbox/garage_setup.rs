@@ -80,6 +80,36 @@ fn the_default_access_key_of_the_quick_start_is_created_and_required() {
 }
 
 #[test]
+fn a_key_and_the_public_endpoints_reach_a_shell_and_the_admin_api() {
+    let node = Node::dev_in(
+        Home::new(),
+        &[
+            ("TROUPE_K2V_API__PUBLIC_ENDPOINT", "https://k2v.example"),
+            ("TROUPE_S3_API__PUBLIC_ENDPOINT", "https://s3.example"),
+            ("TROUPE_S3_API__PUBLIC_ENDPOINT_PATH_STYLE", "true"),
+        ],
+    );
+    import(&node, "app-key-1");
+    assert_eq!(node.cli.run(&["key", "info", "imported", "--key-id"]), "app-key-1\n");
+    assert_eq!(node.cli.run(&["key", "info", "imported", "--secret-key"]).trim_end(), SECRET);
+
+    let lines = node.cli.run(&["key", "export-env", "imported"]);
+    assert!(lines.starts_with("AWS_ACCESS_KEY_ID=app-key-1\n") && lines.contains("=https://k2v.example\n"));
+    let names = "$AWS_SECRET_ACCESS_KEY $AWS_DEFAULT_REGION $AWS_REGION $AWS_ENDPOINT_URL $K2V_ENDPOINT";
+    let shell = Command::new("sh").args(["-c", &format!("{lines}printf %s \"{names}\"")]).output().unwrap();
+    assert_eq!(
+        shell.stdout,
+        format!("{SECRET} garage garage https://s3.example https://k2v.example").as_bytes()
+    );
+
+    let nodes = node.admin().get("/v2/GetNodeInfo", &[]).expect(200).json();
+    let expected = json!({
+        "region": "garage", "k2vEndpoint": "https://k2v.example", "s3Endpoint": "https://s3.example", "s3UsePathStyle": true,
+    });
+    assert_eq!(nodes["success"][node.cli.node_id()]["connectionParameters"], expected);
+}
+
+#[test]
 fn health_fails_while_the_cluster_is_unavailable() {
     let config = Config::new(1);
     let mut node = Node::server_unawaited(Home::new(), &config, &[], &[]);

@@ -16,11 +16,19 @@ use troupe_audit::Initiator;
 use troupe_base::ids::BucketId;
 use troupe_base::job;
 use troupe_control::{Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp};
+use troupe_replication::ReadError;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get::<Vec<ListBucketsResponseItem>>("ListBuckets", list, "All buckets")
-            .accepts("totals", "`true` to include the usage of each bucket"),
+            .accepts("totals", "`true` to include the usage of each bucket")
+            .paged(),
+        Endpoint::get::<Vec<GetBucketInfoResponse>>(
+            "ListBucketsInfo",
+            list_info,
+            "All buckets, their usage and their access keys",
+        )
+        .paged(),
         Endpoint::get::<GetBucketInfoResponse>(
             "GetBucketInfo",
             get,
@@ -55,7 +63,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
     let mut totals = BTreeMap::new();
     if call.flag("totals")? {
-        let buckets = admin.control.snapshot().buckets().iter().map(|bucket| bucket.id).collect();
+        let buckets = page(&admin.control.snapshot(), call)?.iter().map(|bucket| bucket.id).collect();
         totals = admin.data.usage_by_bucket(buckets).await;
     }
     let item = |bucket: &Bucket| ListBucketsResponseItem {
@@ -69,7 +77,21 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
             .collect(),
         totals: totals.get(&bucket.id).copied(),
     };
-    json(&admin.control.snapshot().buckets().into_iter().map(item).collect::<Vec<_>>())
+    json(&page(&admin.control.snapshot(), call)?.into_iter().map(item).collect::<Vec<_>>())
+}
+
+async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let ids = page(&admin.control.snapshot(), call)?.iter().map(|bucket| bucket.id).collect();
+    let usage = admin.data.usage_by_bucket(ids).await;
+    // A bucket without usage lacks a replica, or has just joined the page. Leaving it out would cut the list.
+    let snapshot = admin.control.snapshot();
+    let item = |bucket: &Bucket| Some(describe(&snapshot, bucket, *usage.get(&bucket.id)?));
+    let items: Option<Vec<_>> = page(&snapshot, call)?.into_iter().map(item).collect();
+    json(&items.ok_or(ReadError::Unavailable)?)
+}
+
+fn page<'s>(snapshot: &'s ControlSnapshot, call: &AdminCall) -> Result<Vec<&'s Bucket>, AdminError> {
+    call.page(snapshot.buckets(), |bucket| bucket.id.to_string())
 }
 
 async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -177,13 +199,17 @@ pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
 fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let bucket = snapshot.bucket(id).ok_or_else(|| AdminError::NoBucketFound(id.to_string()))?;
-    json(&GetBucketInfoResponse {
-        id: id.to_string(),
+    json(&describe(&snapshot, bucket, usage))
+}
+
+fn describe(snapshot: &ControlSnapshot, bucket: &Bucket, usage: BucketUsage) -> GetBucketInfoResponse {
+    GetBucketInfoResponse {
+        id: bucket.id.to_string(),
         created: rfc3339(bucket.created_ms),
         global_aliases: bucket.global_aliases.iter().map(Alias::to_string).collect(),
         website_access: false,
         website_config: None,
-        keys: keys_of(&snapshot, bucket),
+        keys: keys_of(snapshot, bucket),
         objects: usage.entries,
         bytes: usage.bytes,
         unfinished_uploads: 0,
@@ -195,7 +221,7 @@ fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage) -> AdminResult {
         stored_items: usage.stored_items,
         stored_bytes: usage.stored_bytes,
         cors_rules: bucket.cors_rules.iter().cloned().map(Into::into).collect(),
-    })
+    }
 }
 
 fn keys_of(snapshot: &ControlSnapshot, bucket: &Bucket) -> Vec<GetBucketInfoKey> {

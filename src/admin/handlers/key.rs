@@ -31,7 +31,13 @@ enum SecretVisibility {
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<Vec<ListKeysResponseItem>>("ListKeys", list, "All access keys"),
+        Endpoint::get::<Vec<ListKeysResponseItem>>("ListKeys", list, "All access keys").paged(),
+        Endpoint::get::<Vec<GetKeyInfoResponse>>(
+            "ListKeysInfo",
+            list_info,
+            "All access keys and the buckets that they may use, without secrets",
+        )
+        .paged(),
         Endpoint::get::<GetKeyInfoResponse>(
             "GetKeyInfo",
             get,
@@ -61,7 +67,17 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
         expiration: key.expires_ms.map(rfc3339),
         expired: key.is_expired(call.now.0),
     };
-    json(&admin.control.snapshot().keys().into_iter().map(item).collect::<Vec<_>>())
+    json(&page(&admin.control.snapshot(), call)?.into_iter().map(item).collect::<Vec<_>>())
+}
+
+async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let snapshot = admin.control.snapshot();
+    let item = |key| info(&snapshot, key, SecretVisibility::Omitted, call.now);
+    json(&page(&snapshot, call)?.into_iter().map(item).collect::<Vec<_>>())
+}
+
+fn page<'s>(snapshot: &'s ControlSnapshot, call: &AdminCall) -> Result<Vec<&'s AccessKey>, AdminError> {
+    call.page(snapshot.keys(), |key| key.id.to_string())
 }
 
 async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -89,7 +105,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let command = Command::CreateKey {
         id,
         secret: SecretKey::from_random(rand::random()),
-        name: asked.name.as_deref().unwrap_or(NAME_DEFAULT).parse()?,
+        name: name_or(asked.name, NAME_DEFAULT)?,
         expires_ms: expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten(),
         may_create_buckets: may(asked.allow) && !may(asked.deny),
         limits: Limits::default().with(asked.limits.unwrap_or_default().into()),
@@ -112,7 +128,7 @@ async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
     let command = Command::CreateKey {
         id,
         secret: asked.secret_access_key.parse()?,
-        name: asked.name.as_deref().unwrap_or(NAME_IMPORTED).parse()?,
+        name: name_or(asked.name, NAME_IMPORTED)?,
         expires_ms: None,
         may_create_buckets: false,
         limits: Limits::default(),
@@ -131,7 +147,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
         (false, true) => Some(false),
         (false, false) => None,
     };
-    let name: Option<FreeText> = asked.name.map(|name| name.parse()).transpose()?;
+    let name = asked.name.map(|name| name_or(Some(name), NAME_DEFAULT)).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     let limits = asked.limits.unwrap_or_default().into();
     call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits }).await?;
@@ -157,6 +173,11 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
         bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?.revocation(key, prefix, call.now.0);
     call.change(admin, Command::Revoke { key, revocations: vec![revocation] }).await?;
     json(&())
+}
+
+/// Garage's tools send an empty name for a key that has none.
+fn name_or(name: Option<String>, default: &str) -> Result<FreeText, AdminError> {
+    Ok(name.filter(|name| !name.is_empty()).unwrap_or_else(|| default.to_owned()).parse()?)
 }
 
 /// The key with exactly this id.

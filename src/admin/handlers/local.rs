@@ -12,6 +12,8 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 
+const NODE_MEANING: &str = "The nodes to address: an id, `*` for all, or `self` (the default)";
+
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
         get::<LocalGetNodeInfoResponse>("GetNodeInfo", "The versions and features of nodes", |_| {
@@ -48,6 +50,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         ),
         post::<()>("LaunchRepairOperation", "Start, pause or cancel a repair", repair)
             .takes::<LocalLaunchRepairOperationRequest>(),
+        Endpoint::get::<MultiResponse<Vec<Value>>>(
+            "ListBlockErrors",
+            block_errors,
+            "None: there are no blocks",
+        )
+        .accepts("node", NODE_MEANING),
         get::<PollersResp>("GetPollers", "How many polls wait at nodes", |_| Ok(LocalCall::GetPollers))
             .extension(),
         get::<TopResp>(
@@ -84,8 +92,7 @@ type Parse = fn(&AdminCall) -> Result<LocalCall, AdminError>;
 /// A call that each addressed node answers with a `T`.
 fn get<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -> Endpoint {
     let handler = async move |admin: &Admin, call: &AdminCall| run(admin, call, parse(call)?).await;
-    Endpoint::get::<MultiResponse<T>>(name, handler, summary)
-        .accepts("node", "The nodes to address: an id, `*` for all, or `self` (the default)")
+    Endpoint::get::<MultiResponse<T>>(name, handler, summary).accepts("node", NODE_MEANING)
 }
 
 fn post<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -> Endpoint {
@@ -99,6 +106,12 @@ fn repair(call: &AdminCall) -> Result<LocalCall, AdminError> {
         return Err(AdminError::NotOffered { endpoint: call.endpoint, reason });
     }
     Ok(LocalCall::LaunchRepairOperation(asked))
+}
+
+/// Garage's Kubernetes operator needs this answer. No node is asked, because it is true of all.
+async fn block_errors(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let success = asked(admin, call)?.iter().map(|node| (node.to_string(), Vec::<Value>::new())).collect();
+    json(&MultiResponse { success, error: BTreeMap::new() })
 }
 
 async fn run(admin: &Admin, call: &AdminCall, local_call: LocalCall) -> AdminResult {

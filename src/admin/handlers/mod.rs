@@ -95,7 +95,6 @@ fn not_offered() -> Vec<Endpoint> {
         of_objects("CleanupIncompleteUploads", Method::POST),
         of_objects("InspectObject", Method::GET),
         of_objects("GetBlockInfo", Method::POST),
-        of_objects("ListBlockErrors", Method::GET),
         of_objects("PurgeBlocks", Method::POST),
         of_objects("RetryBlockResync", Method::POST),
         Endpoint::not_offered("CheckDomain", Method::GET, about_domains, "Troupe serves no websites")

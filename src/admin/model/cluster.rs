@@ -174,6 +174,22 @@ pub struct LocalGetNodeInfoResponse {
     pub rust_version: String,
     /// The storage engine.
     pub db_engine: String,
+    /// What applications need beside a key.
+    pub connection_parameters: ConnectionParameters,
+}
+
+/// How applications reach the cluster, by a node's configuration. A setting that it lacks is null.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ConnectionParameters {
+    /// The region to sign for.
+    pub region: String,
+    /// `k2v_api.public_endpoint`.
+    pub k2v_endpoint: Option<String>,
+    /// `s3_api.public_endpoint`.
+    pub s3_endpoint: Option<String>,
+    /// `s3_api.public_endpoint_path_style`.
+    pub s3_use_path_style: Option<bool>,
 }
 
 /// Human-readable statistics.

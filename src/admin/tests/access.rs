@@ -83,7 +83,7 @@ async fn unsupported_calls_are_refused_by_name_and_unknown_ones_are_not_found() 
     let api = Api::on_socket().await;
     for (method, path) in [
         ("POST", "/v2/CleanupIncompleteUploads"),
-        ("GET", "/v2/ListBlockErrors?node=self"),
+        ("POST", "/v2/GetBlockInfo?node=self"),
         ("POST", "/v2/PurgeBlocks?node=self"),
         ("GET", "/check?domain=example.org"),
     ] {

@@ -267,6 +267,7 @@ impl Api {
             program: Program::new("unknown"),
             rpc_addr: "127.0.0.1:3901".to_owned(),
             region: "garage".to_owned(),
+            public: Default::default(),
             configured: LayoutParameters::replicated(1),
         };
         let garage = troupe_garage::GarageService::new(control.clone());

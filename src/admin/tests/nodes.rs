@@ -228,7 +228,7 @@ async fn a_node_reports_its_version_and_statistics() {
         check_fields(&info, &["error", "success"], &[]);
         check_fields(
             &info["success"][NODE.to_string()],
-            &["dbEngine", "garageVersion", "nodeId", "rustVersion"],
+            &["connectionParameters", "dbEngine", "garageVersion", "nodeId", "rustVersion"],
             &["garageFeatures", "hostname"],
         );
     }
