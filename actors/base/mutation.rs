@@ -102,6 +102,8 @@ mutations! {
     QuietMarkerNotRenewed,
     /// A seen marker is as old as the last commit that it covers, however recently it was issued.
     MarkerAgedByItsPositions,
+    /// A backup's hold does not wait for the transactions that a lost node has left behind.
+    LostNodeNotAwaited,
     /// A watch whose change logs have ended continues in the new ones without a reset.
     NewLogsTakenForOld,
     /// A watch of a bucket sends a position before the items that it covers.

@@ -8,20 +8,26 @@
 //!
 //! A hold is relayed, so it reaches every node that has a path to the backup's node. A node without one has no write quorum.
 //! If it returns in the middle of a batch, it does not acknowledge that batch.
+//!
+//! A node that dies forgets its transactions, which the others may still finish. So any change of a link breaks the holds at
+//! its ends, and the next hold there takes all shards that have ever had a transaction for undecided.
 
 use super::message::{Message, decode};
 use super::router::Router;
 use super::transact::{ItemOperation, RequestOutcome, Transaction, TransactionBody};
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use troupe_base::clock::monotonic_now;
-use troupe_base::ids::{BucketId, NodeId, Partition, ShardIndex, SortKey};
+use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{COORDINATE_TIMEOUT_S, PAGE_BYTES_MAX};
-use troupe_shard::WriteError;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_control::layout::Layout;
+use troupe_shard::{Register, Shards, WriteError};
 
 /// How long a hold lasts unless it is released. It is below the deadline of a request between nodes. A backup whose hold
 /// has expired tries again later.
@@ -29,6 +35,9 @@ pub const BATCH_HOLD: Duration = Duration::from_secs(3);
 
 /// How long holds wait for a transaction of unknown outcome. A shard that cannot decide must not stop backups for ever.
 const UNDECIDED_WAIT: Duration = Duration::from_secs(2 * COORDINATE_TIMEOUT_S);
+
+/// Undecided shards that a hold reads at the same time. They leave room in the lanes for clients.
+const UNDECIDED_READS_MAX: usize = 128;
 
 /// The batches and the holds at one node.
 #[derive(Default)]
@@ -39,7 +48,7 @@ pub(crate) struct BatchGate {
 
 #[derive(Default)]
 struct State {
-    /// Numbers batches and links in the order in which they begin.
+    /// Numbers batches, changes of links and unknown outcomes in their order.
     sequence: u64,
     /// When each batch began, by its bucket and its number.
     running: BTreeMap<(BucketId, u64), Instant>,
@@ -47,8 +56,10 @@ struct State {
     links: BTreeMap<NodeId, u64>,
     /// When each hold expires.
     holds: BTreeMap<(BucketId, u64), Instant>,
-    /// The last transaction of each shard that ended without a known outcome: its number, its end and its partition.
-    undecided: BTreeMap<ShardIndex, (u64, Instant, Partition)>,
+    /// The number and the time of each shard's last transaction that ended without a known outcome.
+    undecided: BTreeMap<ShardIndex, (u64, Instant)>,
+    /// The same of the last change of a link, until a hold has dealt with it.
+    relinked: Option<(u64, Instant)>,
 }
 
 /// Counts a batch as running until it is dropped.
@@ -57,8 +68,7 @@ pub struct RunningBatch {
     gate: Arc<BatchGate>,
     bucket: BucketId,
     number: u64,
-    had_links: bool,
-    undecided: Option<Arc<Transaction>>,
+    undecided: Option<ShardIndex>,
 }
 
 impl BatchGate {
@@ -75,10 +85,9 @@ impl BatchGate {
                     Some(_) | None => {
                         state.holds.retain(|hold, _| !of_bucket.contains(hold));
                         let number = state.next_number();
-                        let had_links = !state.links.is_empty();
                         state.running.insert((bucket, number), now());
                         let gate = Arc::clone(self);
-                        return RunningBatch { gate, bucket, number, had_links, undecided: None };
+                        return RunningBatch { gate, bucket, number, undecided: None };
                     }
                 }
             };
@@ -110,23 +119,46 @@ impl BatchGate {
         }
     }
 
+    /// The shards that may have a transaction of unknown outcome.
+    fn undecided(&self, shards: &Shards) -> BTreeMap<ShardIndex, (u64, Instant)> {
+        let mut state = self.state();
+        if let Some(relinked) = state.relinked.take().filter(|_| !is_on(Mutation::LostNodeNotAwaited)) {
+            // No proposal is sent before a majority has promised its ballot.
+            for shard in ShardIndex::all().filter(|shard| shards.register(*shard) != Register::default()) {
+                let last = state.undecided.entry(shard).or_insert(relinked);
+                *last = relinked.max(*last);
+            }
+        }
+        state.undecided.retain(|_, (_, ended)| now() < *ended + UNDECIDED_WAIT);
+        state.undecided.clone()
+    }
+
     /// Returns whether all transactions of unknown outcome are decided now.
     async fn await_undecided<F: Future<Output = RequestOutcome>>(
         &self,
+        shards: &Shards,
+        bucket: BucketId,
         transact: &impl Fn(Transaction) -> F,
     ) -> bool {
         let deadline = now() + BATCH_HOLD;
-        let mut undecided = self.state().undecided.clone();
-        undecided.retain(|_, (_, ended, _)| now() < *ended + UNDECIDED_WAIT);
-        let reads = undecided.into_iter().map(|(shard, (number, _, partition))| async move {
-            let is_decided = matches!(timeout_at(deadline, transact(any_read(partition))).await, Ok(Ok(_)));
+        let mut undecided = self.undecided(shards);
+        let count = undecided.len();
+        let keys = (0_u64..).filter_map(|number| PartitionKey::new(&number.to_string()).ok());
+        let partitions = keys.map(|key| Partition::new(bucket, key));
+        let one_of_each =
+            partitions.filter_map(|partition| Some((undecided.remove(&partition.shard())?, partition)));
+        let reads = one_of_each.take(count).map(|(noted, partition)| async move {
+            let shard = partition.shard();
+            let is_decided = transact(any_read(partition)).await.is_ok();
             let mut state = self.state();
-            if is_decided && state.undecided.get(&shard).is_some_and(|(last, ..)| *last == number) {
+            if is_decided && state.undecided.get(&shard) == Some(&noted) {
                 state.undecided.remove(&shard);
             }
             is_decided
         });
-        !join_all(reads).await.contains(&false)
+        let reads: Vec<_> = reads.collect();
+        let outcomes = stream::iter(reads).buffer_unordered(UNDECIDED_READS_MAX).collect::<Vec<_>>();
+        timeout_at(deadline, outcomes).await.is_ok_and(|outcomes| !outcomes.contains(&false))
     }
 
     /// [`BatchGate::set`] at those of `nodes` that can be reached, also through each other. Returns whether it succeeded at all of them.
@@ -143,7 +175,7 @@ impl BatchGate {
         let set = reached.iter().map(async |&node| {
             if node == router.node() {
                 return self.set(bucket, hold, is_held).await
-                    && (!is_held || self.await_undecided(&transact).await);
+                    && (!is_held || self.await_undecided(router.shards(), bucket, &transact).await);
             }
             let nodes =
                 nodes.iter().copied().filter(|other| *other == node || !reached.contains(other)).collect();
@@ -161,6 +193,17 @@ impl BatchGate {
         let number = state.next_number();
         state.links.remove(&peer);
         state.links.extend(is_up.then_some((peer, number)));
+        state.relinked = Some((number, now()));
+        state.holds.clear();
+        drop(state);
+        self.changed.notify_waiters();
+    }
+
+    /// A transaction of `shard` has ended here without a known outcome.
+    pub(crate) fn note_undecided(&self, shard: ShardIndex) {
+        let mut state = self.state();
+        let number = state.next_number();
+        state.undecided.insert(shard, (number, now()));
     }
 
     /// Without the holds that have expired.
@@ -189,10 +232,10 @@ impl RunningBatch {
     /// Those of `outcome`.
     pub async fn decide(
         &mut self,
-        transaction: &Arc<Transaction>,
+        transaction: &Transaction,
         outcome: impl Future<Output = RequestOutcome>,
     ) -> RequestOutcome {
-        self.undecided = Some(Arc::clone(transaction));
+        self.undecided = Some(transaction.partition.shard());
         let outcome = outcome.await;
         if outcome.as_ref().err().is_none_or(WriteError::is_certainly_not_stored) {
             self.undecided = None;
@@ -200,21 +243,24 @@ impl RunningBatch {
         outcome
     }
 
-    /// Whether the node has lost all its links since the batch began, and has new ones. A backup may then have read a part of
-    /// the batch, so it must not be acknowledged.
-    pub fn was_cut_off(&self) -> bool {
-        self.had_links && self.gate.state().links.values().min().is_some_and(|oldest| *oldest > self.number)
+    /// See [`crate::Replicas::was_cut_off`]. A backup reads a quorum of every shard. So its hold was relayed to `node` if that
+    /// has kept its links to a majority of any shard.
+    pub(crate) fn was_cut_off(&self, node: NodeId, layout: &Layout) -> bool {
+        let state = self.gate.state();
+        let has_lasted =
+            |peer: &&NodeId| **peer == node || state.links.get(peer).is_some_and(|link| *link < self.number);
+        let mut sets = ShardIndex::all().map(|shard| layout.read_set(shard));
+        state.links.values().any(|link| *link > self.number)
+            && sets.all(|set| set.nodes.iter().filter(has_lasted).count() < set.majority())
     }
 }
 
 impl Drop for RunningBatch {
     fn drop(&mut self) {
-        let mut state = self.gate.state();
-        state.running.remove(&(self.bucket, self.number));
-        if let Some(Transaction { partition, .. }) = self.undecided.as_deref() {
-            state.undecided.insert(partition.shard(), (self.number, now(), partition.clone()));
+        if let Some(shard) = self.undecided {
+            self.gate.note_undecided(shard);
         }
-        drop(state);
+        self.gate.state().running.remove(&(self.bucket, self.number));
         self.gate.changed.notify_waiters();
     }
 }

@@ -379,10 +379,16 @@ impl Replicas {
         turn.await.map_err(|NotAdmitted| WriteError::Overloaded)
     }
 
-    /// Call it before writes that a backup must hold together, and ask the result whether they may be acknowledged. It
-    /// waits while the bucket's batches are held, at most for [`crate::BATCH_HOLD`].
+    /// Call it before writes that a backup must hold together. It waits while the bucket's batches are held, at most for
+    /// [`crate::BATCH_HOLD`].
     pub async fn begin_batch(&self, bucket: BucketId) -> RunningBatch {
         self.operations.batch_gate.enter(bucket).await
+    }
+
+    /// Whether this node was cut off since `batch` began, and has returned. A backup may then have read a part of a plain
+    /// batch, so that must not be acknowledged.
+    pub fn was_cut_off(&self, batch: &RunningBatch) -> bool {
+        batch.was_cut_off(self.router().node(), &self.layout())
     }
 
     /// Holds back a bucket's new batches at those of `nodes` that can be reached, and returns whether the running ones have
@@ -391,7 +397,7 @@ impl Replicas {
         self.operations.transactions().set_hold(nodes, bucket, hold, true).await
     }
 
-    /// Ends a hold, and returns whether it has lasted at all of `nodes` that can be reached.
+    /// Ends a hold, and returns whether it has lasted at all of `nodes` that can be reached, while none of their links changed.
     pub async fn release_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
         self.operations.transactions().set_hold(nodes, bucket, hold, false).await
     }

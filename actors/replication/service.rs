@@ -213,6 +213,9 @@ impl Inner {
                 let decided =
                     self.operations.transactions().serve(&layout, &transaction, waits_for_disk, relay_to);
                 let outcome = self.router.calls().serve_unless_withdrawn((from, call), decided).await?;
+                if outcome.is_none() {
+                    self.operations.batch_gate.note_undecided(transaction.partition.shard());
+                }
                 Ok(encode(&outcome.unwrap_or(Err(WITHDRAWN))))
             }
             Message::Probe { leader } => {

@@ -257,7 +257,7 @@ pub enum ApiError {
     /// Part of what a DeleteBatch names was deleted.
     #[error("part of the items was deleted, and part not: send it again")]
     PartlyDeleted,
-    /// See [`troupe_replication::RunningBatch::was_cut_off`].
+    /// See [`troupe_replication::Replicas::was_cut_off`].
     #[error("this node was cut off from the others during the batch, which may have been stored")]
     BatchCutOff,
 }

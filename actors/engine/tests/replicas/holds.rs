@@ -1,4 +1,4 @@
-//! A backup's hold of batches, while links are cut and clients hang up.
+//! A backup's hold of batches, while links are cut, nodes die and clients hang up.
 
 use crate::conditional::{transaction, write_if};
 use crate::queues::simulate;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::STALLED_AFTER_MS;
+use troupe_base::mutation::Mutation;
 use troupe_replication::transact::TransactionBody;
 use troupe_shard::Condition;
 
@@ -47,9 +48,80 @@ fn a_hold_passes_over_an_isolated_node_which_then_does_not_acknowledge_its_batch
         let connected = backup.begin_batch(BUCKET).await;
         cluster.reconnect(2);
         until(|| backup.reaches(ids[2])).await;
-        assert!(isolated.was_cut_off() && !connected.was_cut_off());
-        assert!(!writer.begin_batch(BUCKET).await.was_cut_off());
+        assert!(writer.was_cut_off(&isolated) && !backup.was_cut_off(&connected));
+        assert!(!writer.was_cut_off(&writer.begin_batch(BUCKET).await));
     });
+}
+
+#[test]
+fn a_node_that_was_cut_off_together_with_another_does_not_acknowledge_its_batch() {
+    simulate(3, None, async |cluster| {
+        let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
+        let backup = &cluster.nodes[0].replicas;
+        let writer = &cluster.nodes[2].replicas;
+        let batch = writer.begin_batch(BUCKET).await;
+        let links = [(0, 2), (0, 3), (1, 2), (1, 3)].map(|(a, b)| (ids[a], ids[b]));
+        links.iter().for_each(|(a, b)| cluster.network.sever(*a, *b));
+        until(|| !backup.reaches(ids[2]) && !backup.reaches(ids[3])).await;
+        assert!(backup.hold_batches(&ids, BUCKET, 1).await && backup.release_batches(&ids, BUCKET, 1).await);
+        links.iter().for_each(|(a, b)| cluster.network.reconnect(*a, *b));
+        assert!(writer.was_cut_off(&batch));
+    });
+}
+
+#[test]
+fn a_hold_has_not_lasted_if_a_node_has_died_or_was_back_for_a_moment() {
+    simulate(3, None, async |cluster| {
+        let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
+        let backup = &cluster.nodes[0].replicas;
+        assert!(backup.hold_batches(&ids, BUCKET, 1).await);
+        cluster.sever(2);
+        assert!(!backup.release_batches(&ids, BUCKET, 1).await);
+
+        assert!(backup.hold_batches(&ids, BUCKET, 2).await);
+        cluster.reconnect(2);
+        cluster.sever(2);
+        assert!(!backup.release_batches(&ids, BUCKET, 2).await);
+        assert!(backup.hold_batches(&ids, BUCKET, 3).await && backup.release_batches(&ids, BUCKET, 3).await);
+    });
+}
+
+/// A node dies so long after it has received a transaction, while each commit takes 100 ms. It is the shard's leader, or
+/// only a gateway. Returns whether the transaction was stored at a surviving replica during the next hold, and in the end.
+fn stored_after_a_death(is_leader: bool, after_ms: u64, mutation: Option<Mutation>) -> (bool, bool) {
+    simulate(3, mutation, async move |cluster| {
+        let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
+        let dying = if is_leader { cluster.leaders()[0] } else { 3 };
+        let survivor = cluster.leaders()[2];
+        let writer = &cluster.nodes[dying].replicas;
+        let backup = &cluster.nodes[survivor].replicas;
+        cluster.decide(dying, vec![write_if("first", Condition::Absent, "")]).await.expect("it is new");
+        assert!(backup.hold_batches(&ids, BUCKET, 1).await && backup.release_batches(&ids, BUCKET, 1).await);
+        cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(100)));
+        let operations = ["a", "b"].map(|key| write_if(key, Condition::Absent, "late")).into();
+        let transfer = Arc::new(transaction(TransactionBody::Operations(operations)));
+        let mut outcome = Box::pin(writer.transact(transfer));
+        let _ = timeout(Duration::from_millis(after_ms), &mut outcome).await;
+        cluster.sever(dying);
+
+        assert!(backup.hold_batches(&ids, BUCKET, 2).await);
+        let is_stored = || (0..3).any(|at| at != dying && !cluster.held(at, "a").is_empty());
+        let during_hold = is_stored();
+        sleep(Duration::from_secs(10)).await;
+        cluster.reconnect(dying);
+        sleep(Duration::from_secs(10)).await;
+        (during_hold, is_stored())
+    })
+}
+
+#[test]
+fn the_transaction_of_a_dead_node_is_stored_before_the_next_hold_succeeds() {
+    for (is_leader, after_ms) in [(true, 10), (true, 150), (false, 10), (false, 150)] {
+        assert_eq!(stored_after_a_death(is_leader, after_ms, None), (true, true), "{is_leader} {after_ms}");
+    }
+    for after_ms in [10, 150] {
+        assert_eq!(stored_after_a_death(true, after_ms, Some(Mutation::LostNodeNotAwaited)), (false, true));
+    }
 }
 
 #[test]

@@ -104,7 +104,7 @@ async fn delete_batch(
         }
         counts.extend(small);
     }
-    if call.running.is_some_and(|batch| batch.was_cut_off()) {
+    if call.running.is_some_and(|batch| service.replicas.was_cut_off(&batch)) {
         return Err(ApiError::BatchCutOff);
     }
     let mut out = Vec::new();

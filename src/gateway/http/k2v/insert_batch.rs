@@ -75,7 +75,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             let write = async move {
                 let _turn = turn;
                 let receipts = outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
-                if running.is_some_and(|batch| batch.was_cut_off()) {
+                if running.is_some_and(|batch| replicas.was_cut_off(&batch)) {
                     return Err(ApiError::BatchCutOff);
                 }
                 Ok(receipts)

@@ -83,7 +83,6 @@ impl Transactor {
             None => outcome.await,
         };
         match outcome {
-            Ok(_) if batch.is_some_and(|batch| batch.was_cut_off()) => Err(ApiError::BatchCutOff),
             // Only a faulty peer sends too few.
             Ok(results) if results.len() < transaction.operations().len() => {
                 Err(ApiError::TransactionUnknown(WriteError::Unknown(UnknownCause::Remote)))
