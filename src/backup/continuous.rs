@@ -3,13 +3,14 @@
 //! A node ships unless another one that it can reach holds a lease for that. Two that ship at once only waste work, because
 //! their runs are independent. When they see each other, the one with the higher id stops.
 //!
-//! A copy of a node has the same id. But it does not know the backups that the original has written since, and so stops.
+//! A copy of a node has the same id. It stops at a lease in its name that it does not remember, and at a backup of another history.
 
-use crate::capture::{BackupOptions, CreatedBackup, Run, Shipper};
+use crate::capture::{BackupOptions, CreatedBackup, Run};
 use crate::cluster::Cluster;
 use crate::cluster::node::BackupService;
 use crate::error::BackupError;
-use crate::limits::{CLOCK_SKEW_MAX, LATE_AGE, LATE_LAG, STANDBY_LOOK, STANDBY_PAUSE};
+use crate::history;
+use crate::limits::{LATE_AGE, LATE_LAG, STANDBY_LOOK, STANDBY_PAUSE};
 use crate::meter::Meter;
 use crate::record::{BackupTime, decode, encode};
 use crate::repository::Repository;
@@ -17,8 +18,8 @@ use crate::repository::encryption::Recipient;
 use crate::repository::lease::{Lease, Leases, Purpose};
 use crate::repository::location::RepositoryLocation;
 use crate::repository::names::{Name, RunId};
+use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use futures_util::{FutureExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::fs::File;
@@ -64,15 +65,13 @@ pub struct BackupStatus {
     pub failure: Option<String>,
 }
 
-/// What a node remembers of its own backups. It is saved before the repository learns of it.
+/// What a node remembers of its own runs. It is saved before the repository learns of it.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Witness {
+struct Witness {
     /// The cluster and its repository, once that exists.
     place: String,
     /// The node's last run.
-    pub(crate) run: Option<RunId>,
-    /// The time of its latest manifest, in Unix milliseconds.
-    pub(crate) time: u64,
+    run: Option<RunId>,
 }
 
 impl BackupStatus {
@@ -154,9 +153,7 @@ impl ContinuousBackup {
             }
             log::info!("this node ships the continuous backup to {}", self.location);
             status.lock().shipper = Some(service.node);
-            let announce =
-                &|time: BackupTime| self.remember(witness, |witness| witness.time = witness.time.max(time.0));
-            let shipper = Some(Shipper { node: service.node, announce });
+            let shipper = Some(service.node);
             let run =
                 Run { cluster: Cluster(service), id, leases, options, meter, interval: *interval, shipper };
             let report = &mut |backup: CreatedBackup| {
@@ -186,15 +183,19 @@ impl ContinuousBackup {
         let leases = Leases::new(repository);
         let mut pause = STANDBY_PAUSE;
         loop {
-            let newest = repository.manifests(Some(service.now().plus(CLOCK_SKEW_MAX))).try_next().await?;
-            newest.inspect(|newest| status.lock().newest = Some(self.by_own_clock(newest.time)));
-            let listed = leases.list().await?;
+            let newest = history::check(Cluster(service), repository).await?;
+            newest.inspect(|newest| status.lock().newest = Some(self.by_own_clock(*newest)));
+            leases.observe().await?;
+            let mut in_force = leases.active.take();
+            if self.other_shipper(&in_force).is_none() {
+                in_force = leases.in_force().await?;
+            }
+            let shipper = self.other_shipper(&in_force);
             let own: Vec<_> =
-                listed.iter().filter(|lease| lease.purpose == Purpose::Ship(service.node)).copied().collect();
-            let shipper = self.other_shipper(&listed);
-            if shipper.is_none() {
-                let is_alone = service.membership()?.1.len() == 1;
-                check_history(repository, witness, service.node, is_alone, &own, service.now()).await?;
+                in_force.iter().filter(|lease| lease.purpose == Purpose::Ship(service.node)).collect();
+            // A copy has begun a run. If only this node's disk was set back, the lease soon expires.
+            if shipper.is_none() && own.iter().any(|lease| Some(lease.run) != witness.borrow().run) {
+                return Err(BackupError::Diverged(repository.location.to_string()));
             }
             // The leases of this node's earlier runs would keep the other nodes and a prune waiting.
             for own in own {
@@ -212,13 +213,12 @@ impl ContinuousBackup {
         }
     }
 
+    /// `leases` are in force.
     fn other_shipper(&self, leases: &[Lease]) -> Option<NodeId> {
-        let now = self.service.now();
-        let nodes =
-            leases.iter().filter(|lease| lease.is_in_force(now)).filter_map(|lease| match lease.purpose {
-                Purpose::Ship(node) => Some(node),
-                Purpose::Scan | Purpose::Prune => None,
-            });
+        let nodes = leases.iter().filter_map(|lease| match lease.purpose {
+            Purpose::Ship(node) => Some(node),
+            Purpose::Scan | Purpose::Prune => None,
+        });
         nodes.filter(|node| *node != self.service.node && self.service.replicas.reaches(*node)).min()
     }
 
@@ -233,34 +233,6 @@ impl ContinuousBackup {
             log::warn!("cannot write {}: {error}", self.witness.display());
         }
     }
-}
-
-/// Fails if the repository shows work of this `node` that its `witness` does not know. `own` are the leases in its name.
-///
-/// A node that `is_alone` then has another history than the repository, and marks that for restores. One of several may
-/// only have had its disk set back, which its peers repair. So it waits only while the other work may still go on.
-pub(crate) async fn check_history(
-    repository: &Repository,
-    witness: &RefCell<Witness>,
-    node: NodeId,
-    is_alone: bool,
-    own: &[Lease],
-    now: BackupTime,
-) -> Result<(), BackupError> {
-    let Witness { run, time, .. } = *witness.borrow();
-    let newest = repository.newest_shipped(now).await?;
-    let is_behind =
-        newest.is_some_and(|newest| newest.contents.shipper == Some(node) && newest.manifest.time.0 > time);
-    let leased: Vec<RunId> =
-        own.iter().filter(|lease| lease.is_in_force(now)).map(|lease| lease.run).collect();
-    if is_alone && is_behind && !repository.has(Name::Fork).await? {
-        repository.put(Name::Fork, &()).await?;
-    }
-    let has_diverged = match is_alone {
-        true => is_behind || leased.iter().any(|other| Some(*other) != run),
-        false => is_behind && !leased.is_empty(),
-    };
-    if has_diverged { Err(BackupError::Diverged(repository.location.to_string())) } else { Ok(()) }
 }
 
 /// In place, which needs no free space.

@@ -56,8 +56,8 @@ pub enum BackupError {
     )]
     OtherCluster(String),
     #[error(
-        "a copy of this node writes to {0}, or this node was set back to an earlier state: give the one that is not the \
-         original another `backup.repository`"
+        "a copy of this cluster writes to {0}, or this cluster was set back to an earlier state: give the one that is not \
+         the original another repository"
     )]
     Diverged(String),
     #[error("the object {0} has another format: use the version of `troupe` that wrote it")]

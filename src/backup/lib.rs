@@ -12,6 +12,7 @@
 //! | `repository` | objects, their names and formats, encryption and authentication, and the leases that keep a prune from a running backup |
 //! | `capture` | scans buckets, follows their changes, and writes manifests |
 //! | `continuous` | lets one node at a time capture without an end |
+//! | `history` | notices the backups of a copy of the cluster |
 //! | `restore` | merges a backup's objects into one sorted stream, and writes it to a cluster |
 //! | `verify`, `prune` | work on the repository alone |
 //!
@@ -23,6 +24,7 @@ mod catalog;
 mod cluster;
 mod continuous;
 mod error;
+mod history;
 pub mod limits;
 mod meter;
 mod prune;

@@ -85,6 +85,15 @@ pub(crate) const PREDECESSORS_MAX: usize = 100;
 /// How often a continuous backup writes a manifest although nothing has changed.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(110);
 
+/// How far before the newest backup a writer looks for another history. It looks once in a [`HEARTBEAT`].
+pub(crate) const HISTORY_SPAN: Duration = HEARTBEAT.saturating_mul(2);
+
+/// Backups among which it looks, if many are dated in the future.
+pub(crate) const HISTORY_BACKUPS_MAX: usize = 1000;
+
+/// How long a manifest waits for its note. A cluster whose disks hang needs its backups most.
+pub(crate) const NOTE_PATIENCE: Duration = Duration::from_secs(3);
+
 /// A continuous backup that is later than its interval by this much begins a new span.
 pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
 

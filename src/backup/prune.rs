@@ -4,9 +4,9 @@ use crate::error::BackupError;
 use crate::limits::{DELETIONS_MAX, RETRY_PAUSE};
 use crate::meter::Meter;
 use crate::record::BackupTime;
-use crate::repository::Repository;
 use crate::repository::lease::{Leases, Purpose};
-use crate::repository::names::{Backup, Base, Manifest, Name, ObjectId, RunId};
+use crate::repository::names::{Backup, Base, Contents, Manifest, Name, ObjectId, RunId};
+use crate::repository::{Repository, intact};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -19,7 +19,7 @@ use troupe_base::ids::BucketId;
 pub struct Retention {
     /// How far back a restore must reach.
     pub keep: Duration,
-    /// Of each UTC day that ended so long ago, only the first backup after its scans is kept.
+    /// Of each UTC day that ended so long ago, only the backups that stand for its beginning and its end are kept.
     pub thin: Option<Duration>,
 }
 
@@ -85,7 +85,10 @@ pub fn prune<'a>(
                     if let Name::Receipt(_) = name { receipts.push(name) } else { unneeded.push(name) }
                 }
             }
-            check_newest(repository).await?;
+            // Otherwise an older backup may be the last that can be restored.
+            if let Some(newest) = repository.manifests(None).try_next().await? {
+                check_complete(repository, newest).await?;
+            }
             let steps = [receipts, old, unneeded];
             meter.begin("Deleting objects", steps.iter().map(|names| names.len() as u64).sum());
             for names in steps.iter().flat_map(|names| names.chunks(DELETIONS_MAX)).filter(|_| !is_dry_run) {
@@ -99,13 +102,12 @@ pub fn prune<'a>(
     })
 }
 
-/// Fails if the newest backup lacks an object: an older one may then be the last that can be restored.
-async fn check_newest(repository: &Repository) -> Result<(), BackupError> {
-    let Some(newest) = repository.manifests(None).try_next().await? else { return Ok(()) };
-    for bucket in repository.backup(newest).await?.buckets() {
+/// Fails if a backup lacks an object.
+async fn check_complete(repository: &Repository, manifest: Manifest) -> Result<(), BackupError> {
+    for bucket in repository.backup(manifest).await?.buckets() {
         repository.check_present(repository.needed_by(bucket).await?).await?;
     }
-    repository.check_present(vec![Name::Catalog(newest.run, newest.contents)]).await
+    repository.check_present(vec![Name::Catalog(manifest.run, manifest.contents)]).await
 }
 
 /// Returns the store's time, and the runs that are in progress.
@@ -148,11 +150,14 @@ async fn mark(
     // The last day that has begun keeps the newest backup, whatever is dated later.
     let today = BackupTime::now().day();
     let last_day = manifests.iter().map(|manifest| manifest.time.day()).find(|day| *day <= today);
+    let mut next_day: &[Manifest] = &[];
     for of_day in manifests.chunk_by(|a, b| a.time.day() == b.time.day()) {
         let is_thinned = !has_whole && of_day[0].time.day() < thin_day.min(last_day.unwrap_or(0));
-        let daily = if is_thinned { daily_backup(repository, of_day).await? } else { None };
+        let daily =
+            if is_thinned { daily_backups(repository, of_day, next_day).await? } else { BTreeSet::new() };
+        next_day = of_day;
         for &manifest in of_day {
-            let is_wanted = daily.is_none_or(|daily| daily == manifest);
+            let is_wanted = daily.is_empty() || daily.contains(&manifest);
             // A run in progress builds on all since its last backup of every bucket.
             let is_built_on = needed.running.get(&manifest.run).is_some_and(Option::is_none);
             let mut is_kept = is_built_on || (is_wanted && manifest.time > cutoff);
@@ -179,12 +184,42 @@ async fn mark(
     Ok((Pruned { deleted_backups: old.len() as u64, ..pruned }, old, needed))
 }
 
-/// Among the backups of one day, the newest first: the earliest of all buckets whose scans are all of that day.
-async fn daily_backup(repository: &Repository, of_day: &[Manifest]) -> Result<Option<Manifest>, BackupError> {
+/// The backups that remain of a thinned day; none if all do. Both days are sorted from the newest to the oldest.
+///
+/// The last one stays, unless its run goes on. It needs all changes of its day, so the first one after the next day's scans
+/// then stands for it.
+async fn daily_backups(
+    repository: &Repository,
+    of_day: &[Manifest],
+    next_day: &[Manifest],
+) -> Result<BTreeSet<Manifest>, BackupError> {
+    let is_scanned = |contents: &Contents| {
+        let scans = || contents.buckets.values();
+        let is_of_day = scans().all(|scan| scan.day == of_day[0].time.day());
+        contents.shipper.is_some() && is_of_day && scans().any(|scan| scan.items > 0)
+    };
+    let first = find_whole(repository, of_day.iter().rev(), is_scanned).await?;
+    let last = find_whole(repository, of_day.iter(), |_| true).await?;
+    let last = last.filter(|last| first.is_none() || next_day.iter().all(|next| next.run != last.run));
+    let daily: BTreeSet<Manifest> = first.into_iter().chain(last).collect();
+    for &manifest in daily.iter().filter(|_| daily.len() < of_day.len()) {
+        if intact(check_complete(repository, manifest).await)?.is_none() {
+            return Ok(BTreeSet::new());
+        }
+    }
+    Ok(daily)
+}
+
+/// The first of `manifests` that holds all buckets and `fits`.
+async fn find_whole(
+    repository: &Repository,
+    manifests: impl Iterator<Item = &Manifest>,
+    fits: impl Fn(&Contents) -> bool,
+) -> Result<Option<Manifest>, BackupError> {
     let mut seen = BTreeSet::new();
-    for &manifest in of_day.iter().rev().filter(|manifest| seen.insert((manifest.run, manifest.contents))) {
+    for &manifest in manifests.filter(|manifest| seen.insert((manifest.run, manifest.contents))) {
         let contents = repository.contents(manifest).await?;
-        if contents.is_whole && contents.buckets.values().all(|scan| scan.day == manifest.time.day()) {
+        if contents.is_whole && fits(&contents) {
             return Ok(Some(manifest));
         }
     }

@@ -24,7 +24,7 @@ pub struct Verification {
     pub all_as_of: Option<BackupTime>,
     /// The id of a bucket for which it takes none that is later.
     pub stalest_bucket: Option<String>,
-    /// Whether a node has found that a copy of itself wrote backups here.
+    /// Whether a cluster has found that a copy of itself wrote backups here.
     pub forked: bool,
     /// Objects that were read.
     pub objects: u64,
@@ -67,6 +67,8 @@ struct Verifier<'r> {
     runs: BTreeMap<RunId, VisitedContents>,
     /// The buckets of the newest backups, down to one of all buckets; `None` after that.
     current: Option<BTreeSet<BucketId>>,
+    /// Whether one of those is continuous and omits a bucket, which then may be in no backup at all.
+    has_omission: bool,
 }
 
 struct VisitedContents {
@@ -85,10 +87,20 @@ pub fn verify<'a>(
     meter: &'a Meter,
 ) -> LocalBoxFuture<'a, Result<Verification, BackupError>> {
     Box::pin(async move {
-        let (result, items, changes, faults, bases, ranges, runs) = Default::default();
+        let (result, items, changes, faults, bases, ranges, runs, has_omission) = Default::default();
         let current = Some(BTreeSet::new());
-        let mut verifier =
-            Verifier { repository, result, items, changes, faults, bases, ranges, runs, current };
+        let mut verifier = Verifier {
+            repository,
+            result,
+            items,
+            changes,
+            faults,
+            bases,
+            ranges,
+            runs,
+            current,
+            has_omission,
+        };
         verifier.read_all(meter).await?;
         meter.begin("Looking for missing objects", 0);
         verifier.is_faulty(Name::Repository).await?;
@@ -270,6 +282,10 @@ impl Verifier<'_> {
         for bucket in contents.buckets.keys().filter(|bucket| current.insert(**bucket)) {
             self.result.all_as_of = Some(manifest.time);
             self.result.stalest_bucket = Some(bucket.to_string());
+        }
+        self.has_omission |= contents.shipper.is_some() && !contents.is_whole;
+        if self.has_omission {
+            self.result.all_as_of = contents.is_whole.then_some(manifest.time);
         }
         self.current.take_if(|_| contents.is_whole);
     }

@@ -13,6 +13,7 @@ use super::catalog::{BucketEntry, Catalog};
 use super::cluster::Cluster;
 use super::cluster::request::{Description, Request};
 use super::error::BackupError;
+use super::history;
 use super::limits::{
     FOLLOW_PAUSE, HEARTBEAT, INHERITED_RUNS_MAX, ITEM_BYTES_FIXED, OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX,
     RESCAN_BYTES_MIN, RETRY_PAUSE, SETBACKS_MAX, SPAN_GAP,
@@ -79,6 +80,7 @@ pub fn create<'a>(
         let Description { cluster: id, catalog, .. } = cluster.describe(false).await?;
         selected(&catalog, options)?;
         repository.claim(id).await?;
+        history::check(cluster, repository).await?;
         let leases = Leases::new(repository);
         let run =
             Run { cluster, id, leases: &leases, options, meter, interval: Duration::ZERO, shipper: None };
@@ -96,16 +98,8 @@ pub(crate) struct Run<'a> {
     pub(crate) meter: &'a Meter,
     /// The time from one backup to the next; zero for a single backup.
     pub(crate) interval: Duration,
-    /// `None` for a single backup.
-    pub(crate) shipper: Option<Shipper<'a>>,
-}
-
-/// The node of a continuous run.
-#[derive(Clone, Copy)]
-pub(crate) struct Shipper<'a> {
-    pub(crate) node: NodeId,
-    /// Is called with the time of each manifest before that is written.
-    pub(crate) announce: &'a dyn Fn(BackupTime),
+    /// The node of a continuous run.
+    pub(crate) shipper: Option<NodeId>,
 }
 
 struct RunState<'a> {
@@ -120,6 +114,9 @@ struct RunState<'a> {
     settled: Option<Instant>,
     /// The same for a backup that omitted no bucket; at first, the start.
     all_settled: Instant,
+    started: Instant,
+    /// The first manifest after this time waits for a look for another history.
+    next_check: Instant,
 }
 
 struct BucketState {
@@ -157,6 +154,8 @@ impl<'a> Run<'a> {
             day: 0,
             settled: None,
             all_settled: Instant::now(),
+            started: Instant::now(),
+            next_check: Instant::now(),
         };
         // A new bucket does not wait for the daily scan of a large one.
         let turns = [Semaphore::new(1), Semaphore::new(1)];
@@ -334,14 +333,15 @@ impl RunState<'_> {
             is_whole: options.buckets.is_empty() && catalog.buckets.len() == self.buckets.len(),
             is_encrypted: repository.recipient.is_some(),
             has_secrets: self.run.has_secrets(),
-            shipper: shipper.map(|shipper| shipper.node),
+            shipper,
             buckets: catalog.buckets.iter().filter_map(scan).collect(),
         };
         let followed = contents.buckets.keys().map(|id| {
             let Follower { bytes, positions, .. } = &self.buckets[id].follower;
             Followed { changes: self.writer.next_number(*id), bytes: *bytes, positions: positions.clone() }
         });
-        let body = ManifestBody { complete_until: complete_until.0, buckets: followed.collect() };
+        let mut body =
+            ManifestBody { complete_until: complete_until.0, is_noted: false, buckets: followed.collect() };
         let is_in_time =
             self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
         let in_span = last.filter(|last| is_in_time && last.contents.is_whole == contents.is_whole);
@@ -364,18 +364,23 @@ impl RunState<'_> {
         let is_idle =
             |last: &Backup| last.body.buckets == body.buckets && time.since(last.manifest.time) < HEARTBEAT;
         if !is_known || !in_span.is_some_and(is_idle) {
-            self.publish(manifest, &body).await?;
+            self.publish(manifest, &mut body).await?;
             self.written = Some((Backup { manifest, body, contents }, catalog));
         }
         let uploaded_bytes = repository.uploaded_bytes();
         Ok(CreatedBackup { complete_until, time, buckets, items, uploaded_bytes, encrypted, secrets })
     }
 
-    async fn publish(&self, manifest: Manifest, body: &ManifestBody) -> Result<(), BackupError> {
-        let Run { leases, shipper, .. } = self.run;
-        shipper.inspect(|shipper| (shipper.announce)(manifest.time));
+    async fn publish(&mut self, manifest: Manifest, body: &mut ManifestBody) -> Result<(), BackupError> {
+        let Run { cluster, leases, .. } = self.run;
+        if Instant::now() >= self.next_check {
+            // The pauses grow, so that two copies that have begun together soon see each other.
+            self.next_check = Instant::now() + self.started.elapsed().min(HEARTBEAT);
+            history::check(cluster, leases.repository).await?;
+        }
+        body.is_noted = cluster.ask(Request::Note { run: manifest.run, time: manifest.time.0 }).await?;
         leases.check()?;
-        leases.repository.put(Name::Manifest(manifest), body).await?;
+        leases.repository.put(Name::Manifest(manifest), &*body).await?;
         if let Err(lapsed) = leases.check() {
             // A prune may have overlooked both the lease and the manifest.
             return leases.repository.delete(&[Name::Manifest(manifest)]).await.and(Err(lapsed));

@@ -1,17 +1,20 @@
 //! The node's side of the requests. It reads and writes through [`Replicas`], as the gateway does.
 
 use super::ClusterAccess;
-use super::request::{BackupRequest, Description, ItemsPage, Keys, ListedPartition, Request};
+use super::request::{BackupRequest, Description, ItemsPage, Keys, ListedPartition, Request, RestoreMode};
 use super::write::{self, reader_of, values_of};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::error::BackupError;
 use crate::limits::{
-    DECREE_REVOCATIONS_MAX, ITEM_BYTES_FIXED, MESSAGE_BYTES, OWN_CLOCK_MS_MAX, PARTITION_READS_MAX,
+    DECREE_REVOCATIONS_MAX, ITEM_BYTES_FIXED, MESSAGE_BYTES, NOTE_PATIENCE, OWN_CLOCK_MS_MAX,
+    PARTITION_READS_MAX,
 };
-use crate::record::{BackupTime, Record, encode};
+use crate::record::{BackupTime, Record, RecordValue, decode, encode};
+use crate::repository::names::RunId;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::num::NonZeroU64;
+use tokio::time::timeout;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
@@ -26,6 +29,9 @@ use troupe_replication::range_read::cursor::{PageLimits, Selection};
 use troupe_replication::{ReadError, Replicas};
 use troupe_store::partition::item_digest;
 use troupe_store::range::KeyRange;
+
+/// No bucket has this id. Its partition `runs` has an item for each run: its latest noted time, in postcard.
+const NOTES: BucketId = BucketId(*b"the notes of a cluster's backups");
 
 /// Answers the requests of backups and restores. Its caller has authorised them.
 #[derive(Clone)]
@@ -110,7 +116,29 @@ impl BackupService {
             Request::RestrictKey(key) => encode(&restrict_key(control, key).await?),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
+            Request::Note { run, time } => {
+                encode(&matches!(timeout(NOTE_PATIENCE, self.note(*run, *time)).await, Ok(Ok(()))))
+            }
+            Request::Noted(run) => encode(&self.noted(*run).await?),
         })
+    }
+
+    async fn note(&self, run: RunId, time: u64) -> Result<(), BackupError> {
+        let (partition, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
+        let values = vec![Some(RecordValue { bytes: encode(&time), expires_ms: None })];
+        let records = [Record { partition, sort_key, values }];
+        let (_, _, writes) = write::plan(&self.replicas, NOTES, true, RestoreMode::Replace, &records).await?;
+        write::store(&self.replicas, writes).await
+    }
+
+    async fn noted(&self, run: RunId) -> Result<Option<u64>, BackupError> {
+        let (key, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
+        let partition = Partition::new(NOTES, key);
+        let write_quorum = self.replicas.layout().read_set(partition.shard()).write_quorum;
+        let page = self.page(partition, &Keys::Logged(vec![sort_key]), true).await?;
+        let values = page.items.iter().flat_map(|(record, _)| &record.values).flatten();
+        let latest = values.filter_map(|value| decode(&value.bytes)).max();
+        Ok((page.unread.len() < write_quorum).then_some(latest.unwrap_or(0)))
     }
 
     async fn partitions(
@@ -195,6 +223,10 @@ impl BackupService {
         }
         Ok(page)
     }
+}
+
+fn note_key(run: RunId) -> Option<(PartitionKey, SortKey)> {
+    PartitionKey::new("runs").ok().zip(SortKey::new(&run.to_string()).ok())
 }
 
 fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEntry>> {

@@ -1,4 +1,4 @@
-//! What a backup or a restore asks of a node. A node keeps no state between two requests, except for a hold.
+//! What a backup or a restore asks of a node. A node keeps no state between two requests, except for a hold and a note.
 //!
 //! ```text
 //! request  version u8 ‖ postcard(Request)
@@ -8,12 +8,13 @@
 use crate::catalog::{BucketEntry, Catalog, KeyEntry};
 use crate::error::BackupError;
 use crate::record::{Record, decode, encode};
+use crate::repository::names::RunId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
 use troupe_shard::LogPosition;
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 /// A request of a backup or a restore. It is safe to repeat.
 pub struct BackupRequest(pub(crate) Request);
@@ -48,6 +49,10 @@ pub(crate) enum Request {
     RestrictKey(KeyEntry),
     /// The grants that a bucket, or its last successor, had when it was deleted: `Option<Vec<GrantEntry>>`.
     FormerGrants(BucketEntry),
+    /// Notes the time of a run's next manifest. Answered by whether a write quorum has it, a `bool`.
+    Note { run: RunId, time: u64 },
+    /// The latest time that was noted for a run, or zero: `Option<u64>`. `None` if too few replicas can tell.
+    Noted(RunId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -154,6 +159,8 @@ impl BackupRequest {
             | Request::Changes { .. }
             | Request::Hold { .. }
             | Request::FormerGrants(_)
+            | Request::Note { .. }
+            | Request::Noted(_)
             | Request::Release { .. } => false,
             Request::Write { is_dry_run, .. } => !is_dry_run,
             Request::CreateBucket(_)
@@ -177,7 +184,12 @@ impl BackupRequest {
     /// What it does, for the audit log; `None` if it changes nothing and reveals no key, item or secret.
     pub fn summary(&self) -> Option<String> {
         Some(match &self.0 {
-            Request::Now | Request::Count(_) | Request::Hold { .. } | Request::Release { .. } => return None,
+            Request::Now
+            | Request::Count(_)
+            | Request::Hold { .. }
+            | Request::Release { .. }
+            | Request::Note { .. }
+            | Request::Noted(_) => return None,
             Request::Describe { with_secrets: true } => "read all buckets and keys, with secrets".to_owned(),
             Request::Describe { with_secrets: false } => "read all buckets and keys".to_owned(),
             Request::Partitions { bucket, .. } | Request::Changes { bucket, .. } => {

@@ -44,7 +44,9 @@ pub(crate) struct Leases<'r> {
     held: Mutex<BTreeSet<Purpose>>,
     /// When the last renewal began, by both clocks: the monotone one stands still while a machine is suspended.
     renewed: Cell<(Instant, BackupTime)>,
-    /// The leases that the last renewal has found new or renewed, since the listing before it.
+    /// What [`Leases::observe`] has last listed.
+    observed: RefCell<Option<Vec<Lease>>>,
+    /// Those of them that were new or renewed since the listing before. They are in force, whatever any clock says.
     pub(crate) active: RefCell<Vec<Lease>>,
 }
 
@@ -56,6 +58,7 @@ impl<'r> Leases<'r> {
             run: RunId(rand::random()),
             held: Mutex::default(),
             renewed,
+            observed: RefCell::default(),
             active: RefCell::default(),
         }
     }
@@ -94,6 +97,22 @@ impl<'r> Leases<'r> {
         Ok((now, in_force))
     }
 
+    /// The leases of other runs that are in force. It takes one for a moment, because only a write reads the store's clock.
+    pub(crate) async fn in_force(&self) -> Result<Vec<Lease>, BackupError> {
+        let taken = self.take(Purpose::Scan).await;
+        self.release(Purpose::Scan).await;
+        Ok(taken?.1)
+    }
+
+    /// Lists the leases, and updates [`Leases::active`].
+    pub(crate) async fn observe(&self) -> Result<Vec<Lease>, BackupError> {
+        let listed = self.list().await?;
+        if let Some(before) = self.observed.replace(Some(listed.clone())) {
+            self.active.replace(listed.iter().filter(|lease| !before.contains(lease)).copied().collect());
+        }
+        Ok(listed)
+    }
+
     pub(crate) async fn release(&self, purpose: Purpose) {
         let mut held = self.held.lock().await;
         if held.remove(&purpose) {
@@ -113,7 +132,7 @@ impl<'r> Leases<'r> {
     }
 
     /// The leases of all runs, expired ones included. It fails if the repository was emptied or unmounted.
-    pub(crate) async fn list(&self) -> Result<Vec<Lease>, BackupError> {
+    async fn list(&self) -> Result<Vec<Lease>, BackupError> {
         let Repository { store, location, .. } = self.repository;
         let objects = store.list_with_delimiter(None).await.map_err(|error| location.failure(error))?.objects;
         if !objects.iter().any(|object| Name::parse(object.location.as_ref()) == Some(Name::Repository)) {
@@ -141,14 +160,13 @@ impl<'r> Leases<'r> {
 
     async fn keep_renewing(&self) -> Result<Infallible, BackupError> {
         let mut pause = LEASE_RENEWAL.start;
-        let mut before: Option<Vec<Lease>> = None;
         loop {
             sleep(pause).await;
             pause = LEASE_RENEWAL.end.min(2 * pause);
             let began = (Instant::now(), BackupTime::now());
             let held = self.held.lock().await;
             // If a lease is gone, the repository was replaced, and the run's earlier objects may be gone too.
-            let listed = self.list().await?;
+            let listed = self.observe().await?;
             for purpose in held.iter() {
                 if !listed.iter().any(|lease| (lease.run, lease.purpose) == (self.run, *purpose)) {
                     return Err(BackupError::LeaseLapsed);
@@ -157,9 +175,6 @@ impl<'r> Leases<'r> {
             }
             self.check()?;
             self.renewed.set(began);
-            if let Some(before) = before.replace(listed.clone()) {
-                self.active.replace(listed.into_iter().filter(|lease| !before.contains(lease)).collect());
-            }
         }
     }
 
@@ -175,7 +190,7 @@ impl<'r> Leases<'r> {
 
 impl Lease {
     /// A date in the future must not make it last for years.
-    pub(crate) fn is_in_force(&self, now: BackupTime) -> bool {
+    fn is_in_force(&self, now: BackupTime) -> bool {
         now.since(self.renewed).max(self.renewed.since(now)) < LEASE_EXPIRY
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! repository                                            nothing: like every object, it names the cluster
-//! fork                                                  nothing: a node has found the backups of a copy of itself
+//! fork                                                  nothing: a cluster has found the backups of a copy of itself
 //! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Base
 //! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
@@ -64,6 +64,8 @@ pub(crate) struct Manifest {
 pub(crate) struct ManifestBody {
     /// The backup holds every write that was acknowledged before this Unix millisecond.
     pub(crate) complete_until: u64,
+    /// Whether the cluster has noted the manifest. A full one cannot.
+    pub(crate) is_noted: bool,
     /// In the order of [`Contents::buckets`].
     pub(crate) buckets: Vec<Followed>,
 }

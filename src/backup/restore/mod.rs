@@ -13,6 +13,7 @@ use super::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use super::cluster::Cluster;
 use super::cluster::request::{ChangedItem, Description, Keys, Request, RestoreCounts, RestoreMode};
 use super::error::BackupError;
+use super::history;
 use super::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
 use super::meter::Meter;
 use super::record::{BackupTime, Record, decode};
@@ -37,6 +38,8 @@ const NEWER_BUCKETS: &str =
 
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
+
+const FOREIGN: &str = "This cluster does not remember the backup: a copy of it has made that, or it was set back to an earlier state.";
 
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
@@ -164,7 +167,7 @@ impl<'a> Restore<'a> {
                 {
                     restore.report.warnings.push(NEWER_BUCKETS.to_owned());
                 }
-                restore.warn_of_source(is_origin).await?;
+                restore.warn_of_source(&backup, is_origin).await?;
                 Ok(restore)
             };
             match planned.await {
@@ -189,6 +192,7 @@ impl<'a> Restore<'a> {
             for key in &self.keys {
                 if !self.cluster.ask::<bool>(Request::CreateKey(key.clone())).await? {
                     self.report.keys.retain(|id| *id != key.id);
+                    self.report.grants.retain(|grant| grant.split(' ').next() != Some(&key.id));
                     self.report.warnings.push(stays_deleted(key));
                 }
             }
@@ -346,7 +350,11 @@ impl<'a> Restore<'a> {
         }
     }
 
-    async fn warn_of_source(&mut self, is_origin: bool) -> Result<(), BackupError> {
+    async fn warn_of_source(&mut self, backup: &Backup, is_origin: bool) -> Result<(), BackupError> {
+        // Unlike the mark of a fork, this cannot be deleted from the repository.
+        if is_origin && backup.body.is_noted && history::is_unknown(self.cluster, backup.manifest).await? {
+            self.report.warnings.push(FOREIGN.to_owned());
+        }
         if self.repository.has(Name::Fork).await? {
             self.report.warnings.push(FORKED.to_owned());
         }

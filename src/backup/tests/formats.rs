@@ -47,9 +47,12 @@ fn what_is_stored_has_fixed_bytes() {
         format!("0100010001{bucket}e3b0c44298fc1c149afbf4c8996fb9240401050607010203")
     );
     let positions = [(NodeId([1; 32]), LogPosition { log: LogId(4), offset: 5 })].into();
-    let body =
-        ManifestBody { complete_until: 9, buckets: vec![Followed { changes: 2, bytes: 3, positions }] };
-    assert_eq!(hex::encode(encode(&body)), format!("0901020301{bucket}0405"));
+    let body = ManifestBody {
+        complete_until: 9,
+        is_noted: true,
+        buckets: vec![Followed { changes: 2, bytes: 3, positions }],
+    };
+    assert_eq!(hex::encode(encode(&body)), format!("090101020301{bucket}0405"));
 
     let permissions = Permissions { read: true, write: false, owner: false };
     let buckets = vec![BucketEntry {

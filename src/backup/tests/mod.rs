@@ -1,6 +1,8 @@
 //! Backups of a cluster in memory, under virtual time. `tests/cluster` has the tests with real nodes.
 
+mod forgery;
 mod formats;
+mod histories;
 mod model;
 mod repository;
 mod seeds;

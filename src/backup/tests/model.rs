@@ -3,6 +3,7 @@
 use crate::catalog::{BucketEntry, Catalog};
 use crate::cluster::request::{Description, ItemsPage, Keys, ListedPartition, Request};
 use crate::record::{Record, RecordValue, encode};
+use crate::repository::names::RunId;
 use crate::{BackupError, BackupRequest, BackupTime, ChangedItem, ClusterAccess, RestoreCounts};
 use futures_util::future::LocalBoxFuture;
 use rand::rngs::StdRng;
@@ -45,6 +46,9 @@ pub(super) struct Model {
     pub(super) items_read: Cell<usize>,
     /// The state after each batch, with the times at which that began and ended.
     pub(super) history: RefCell<Vec<(BackupTime, BackupTime, Items)>>,
+    pub(super) notes: RefCell<BTreeMap<RunId, u64>>,
+    /// Whether it refuses notes.
+    pub(super) is_full: Cell<bool>,
     rng: RefCell<StdRng>,
     /// With their digests.
     rows: RefCell<BTreeMap<Key, (Vec<u8>, u64)>>,
@@ -60,7 +64,7 @@ pub(super) fn key(partition: u32, item: u32) -> Key {
 impl Model {
     pub(super) fn new(seed: u64) -> Model {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (faults, items_read, rows, log, holds, is_writing) = Default::default();
+        let (faults, items_read, rows, log, holds, is_writing, notes, is_full) = Default::default();
         let history = RefCell::new(vec![(BackupTime(0), BackupTime(0), Items::new())]);
         Model {
             id: ClusterId(rng.random()),
@@ -70,12 +74,20 @@ impl Model {
             faults,
             items_read,
             history,
+            notes,
+            is_full,
             rng: rng.into(),
             rows,
             log,
             holds,
             is_writing,
         }
+    }
+
+    /// A cluster with the same id, items and notes, and a log of its own.
+    pub(super) fn copy(&self) -> Model {
+        let log = RefCell::new((u64::MAX / 2, Vec::new()));
+        Model { id: self.id, rows: self.rows.clone(), notes: self.notes.clone(), log, ..Model::new(99) }
     }
 
     pub(super) fn below(&self, bound: u32) -> u32 {
@@ -165,6 +177,12 @@ impl Model {
                 }
                 encode(&(RestoreCounts::default(), Vec::<ChangedItem>::new()))
             }
+            Request::Note { .. } if self.is_full.get() => encode(&false),
+            Request::Note { run, time } => {
+                self.notes.borrow_mut().insert(*run, *time);
+                encode(&true)
+            }
+            Request::Noted(run) => encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0))),
             Request::CreateBucket(_)
             | Request::CreateKey(_)
             | Request::FormerGrants(_)

@@ -1,19 +1,17 @@
 use super::model::{BUCKET, Model, TWIN, key};
-use super::world::{IDENTITY, NODE, World, private_keys, recipient};
-use crate::continuous::{Witness, check_history};
-use crate::repository::lease::{Lease, Leases, Purpose};
-use crate::repository::names::{Name, RunId};
+use super::world::{IDENTITY, World, private_keys, recipient};
+use crate::repository::lease::{Leases, Purpose};
+use crate::repository::names::Name;
 use crate::{BackupError, BackupTime, PartitionFilter, Retention};
 use age::secrecy::ExposeSecret;
 use object_store::ObjectStoreExt;
-use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::ids::PartitionKey;
 
 /// `small` partitions of three items, and the large partition 5.
-fn filled(small: u32) -> World {
+pub(super) fn filled(small: u32) -> World {
     let world = World::new(1);
     let keys = (0..small * 3).map(|at| key(at / 3, at % 3)).chain((0..40).map(|item| key(5, item)));
     keys.for_each(|key| world.cluster.set(key, Some(b"a private value".to_vec())));
@@ -270,7 +268,7 @@ async fn a_private_key_accepts_neither_plain_backups_nor_those_for_another_key()
 }
 
 /// Ships `count` backups beside a writer.
-async fn ship_changes(world: &World, count: usize) {
+pub(super) async fn ship_changes(world: &World, count: usize) {
     let write = async {
         for _ in 1..count {
             sleep(Duration::from_secs(1)).await;
@@ -313,30 +311,6 @@ async fn no_object_that_somebody_else_has_written_is_accepted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_does_not_know_its_newest_backup_stops_and_warns_every_restore() {
-    let world = filled(1);
-    world.ship(1).await.unwrap();
-    world.create().await.unwrap();
-    let shipped = world.times().await[1];
-    let now = BackupTime::now();
-    let leased = [Lease { run: RunId(1), purpose: Purpose::Ship(NODE), renewed: now }];
-    let may_ship = async |run, time, is_alone, own: &[Lease]| {
-        let mut witness = Witness::default();
-        witness.run = Some(RunId(run));
-        witness.time = time;
-        check_history(&world.repository, &RefCell::new(witness), NODE, is_alone, own, now).await.is_ok()
-    };
-    assert!(may_ship(1, shipped.0, true, &leased).await, "a restart");
-    assert!(!may_ship(2, shipped.0, true, &leased).await, "a copy has begun a run");
-    assert!(!may_ship(1, shipped.0 - 1, false, &leased).await, "a copy of a cluster");
-    assert!(may_ship(1, shipped.0 - 1, false, &[]).await, "one disk of a cluster was set back");
-    assert!(!world.verify().await.forked);
-    assert!(!may_ship(1, shipped.0 - 1, true, &[]).await, "a copy has written a backup");
-    let (_, report) = world.restore(&world.cluster, None, PartitionFilter::All).await.unwrap();
-    assert!(world.verify().await.forked && report.warnings[0].contains("Two copies"));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_bucket_that_cannot_be_followed_fails_a_single_backup_and_is_omitted_from_continuous_ones() {
     let world = filled(2);
     let flood = async {
@@ -346,6 +320,8 @@ async fn a_bucket_that_cannot_be_followed_fails_a_single_backup_and_is_omitted_f
         world.cluster.set(key(1, 1), None);
         sleep(Duration::from_secs(15)).await;
         assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+        let whole = world.repository.spans().await.unwrap()[0].to;
+        assert_eq!(world.verify().await.all_as_of, Some(whole), "the new bucket is in no backup");
         world.cluster.has_flooded_bucket.set(false);
     };
     tokio::join!(world.ship(8), flood).0.unwrap();
@@ -412,12 +388,27 @@ async fn lost_changes_cost_only_their_bucket_and_the_error_names_the_nearest_bac
     assert!(error.ends_with(&format!("{} and {later}", earlier[0])), "{error}");
 }
 
+/// Sets the clock to so many seconds before the next midnight.
+fn before_midnight(seconds: u64) {
+    simulate_clocks(WallMs((BackupTime::now().day() + 1) * 86_400_000 - seconds * 1000));
+}
+
+/// Thins all days but the last one, twice. Returns the backups that remain of each day, the newest first.
+async fn thinned(world: &World) -> Vec<Vec<BackupTime>> {
+    before_midnight(60);
+    let retention = Retention { keep: Duration::from_secs(35 * 86_400), thin: Some(Duration::from_secs(1)) };
+    crate::prune(&world.repository, retention, false, &world.meter).await.unwrap();
+    let again = crate::prune(&world.repository, retention, false, &world.meter).await.unwrap();
+    assert_eq!(again.deleted_backups, 0);
+    world.times().await.chunk_by(|a, b| a.day() == b.day()).map(<[_]>::to_vec).collect()
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_thinned_day_keeps_one_backup_and_few_changes_and_the_last_day_keeps_all() {
     let world = filled(2);
-    for _ in 0..4 {
-        ship_changes(&world, 10).await;
-        sleep(Duration::from_secs(86_400)).await;
+    for _ in 0..3 {
+        before_midnight(15);
+        ship_changes(&world, 22).await;
     }
     let before = world.times().await;
     let mut states = std::collections::BTreeMap::new();
@@ -427,14 +418,44 @@ async fn a_thinned_day_keeps_one_backup_and_few_changes_and_the_last_day_keeps_a
     let changes =
         async || world.paths().await.iter().filter(|path| path.as_ref().contains("changes")).count();
     let all_changes = changes().await;
-    let retention = Retention { keep: Duration::from_secs(35 * 86_400), thin: Some(Duration::from_secs(1)) };
-    crate::prune(&world.repository, retention, false, &world.meter).await.unwrap();
-    let after = world.times().await;
-    let per_day =
-        |times: &[BackupTime]| times.chunk_by(|a, b| a.day() == b.day()).map(<[_]>::len).collect::<Vec<_>>();
-    assert_eq!(per_day(&after), [per_day(&before)[0], 1, 1, 1]);
+    let days = thinned(&world).await;
+    let of_last_day = before.iter().filter(|time| time.day() == before[0].day()).count();
+    assert_eq!(days.iter().map(Vec::len).collect::<Vec<_>>(), [of_last_day, 1, 1, 1]);
     assert!(changes().await < all_changes * 2 / 3 && world.verify().await.faults.is_empty());
-    for time in after {
+    for time in days.concat() {
         assert_eq!(world.restored(Some(time)).await.unwrap(), states[&time]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thinned_day_keeps_its_last_backup_if_no_run_goes_on_and_not_an_empty_first_one() {
+    let world = World::new(1);
+    let mut last = Vec::new();
+    for is_continuous in [true, true, false, false] {
+        before_midnight(0);
+        for _ in 0..2 {
+            match is_continuous {
+                true => ship_changes(&world, 5).await,
+                false => _ = world.create().await.unwrap(),
+            }
+        }
+        last.insert(0, world.times().await[0]);
+    }
+    let days = thinned(&world).await;
+    assert_eq!(days.iter().map(|day| day[0]).collect::<Vec<_>>(), last);
+    assert_eq!(days.iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 2, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_day_is_not_thinned_to_a_backup_that_lacks_an_object() {
+    let world = filled(2);
+    let intact = world.create().await.unwrap().time;
+    let before = world.paths().await;
+    world.create().await.unwrap();
+    let mut catalogs = world.paths().await;
+    catalogs.retain(|path| path.as_ref().contains("catalog") && !before.contains(path));
+    world.store.delete(&catalogs[0]).await.unwrap();
+    before_midnight(0);
+    world.create().await.unwrap();
+    assert!(thinned(&world).await[1].contains(&intact));
 }

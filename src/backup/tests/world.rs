@@ -1,7 +1,7 @@
 //! A slow repository in memory, and the commands on it.
 
 use super::model::{Items, Model};
-use crate::capture::{Run, Shipper};
+use crate::capture::Run;
 use crate::repository::lease::{Leases, Purpose};
 use crate::{
     BackupError, BackupOptions, BackupTime, Cluster, CreatedBackup, Meter, PartitionFilter, PrivateKeys,
@@ -24,7 +24,7 @@ const AUTH_KEY: &str = "93a575a589accf85580b13b658d3e738ef09bf4606649ccb83ebe080
 pub(super) const IDENTITY: &str =
     "AGE-SECRET-KEY-1UMK4CE9KMA8G4X8GA7ZT7QUJ6T4C9KZWWJFTFQYXMSNVFCESPEYQCTKYGJ";
 
-pub(super) const NODE: NodeId = NodeId([0; 32]);
+const NODE: NodeId = NodeId([0; 32]);
 
 pub(super) struct World {
     pub(super) cluster: Model,
@@ -42,6 +42,13 @@ impl World {
         let options = BackupOptions::default();
         let meter = Meter::default();
         World { cluster: Model::new(seed), store, repository, options, meter }
+    }
+
+    /// A copy of the cluster, which uses the same repository.
+    pub(super) fn copy(&self) -> World {
+        let (options, meter) = Default::default();
+        let repository = slow(&self.store, None, None);
+        World { cluster: self.cluster.copy(), store: Arc::clone(&self.store), repository, options, meter }
     }
 
     pub(super) fn use_keys(&mut self, keys: Option<PrivateKeys>, recipient: Option<Recipient>) {
@@ -66,7 +73,7 @@ impl World {
             options,
             meter,
             interval: Duration::from_secs(1),
-            shipper: Some(Shipper { node: NODE, announce: &|_| {} }),
+            shipper: Some(NODE),
         };
         let on_backup = &mut |backup| {
             count -= 1;

@@ -176,7 +176,7 @@ pub(crate) enum BackupCommand {
         /// How far back a restore must reach, such as 35d or 6mo
         #[arg(long, value_name = "TIME", value_parser = retention, allow_hyphen_values = true)]
         keep: Duration,
-        /// Keep only one backup of each day that ended at least so long ago, such as 2d
+        /// Keep only the last backup of each day that ended at least so long ago, such as 2d
         #[arg(long, value_name = "TIME", value_parser = retention, allow_hyphen_values = true)]
         thin: Option<Duration>,
         /// Only show what would be deleted

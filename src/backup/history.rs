@@ -1,0 +1,53 @@
+//! Tells a cluster's own backups from those of a copy of it, which has the same id and the same keys.
+//!
+//! Before a run writes a manifest, it has the cluster *note* the manifest's time in an item. A copy has only the notes from
+//! before it was made, and so has a cluster that was set back. A manifest without a note is therefore of another history.
+
+use crate::cluster::Cluster;
+use crate::cluster::request::Request;
+use crate::error::BackupError;
+use crate::limits::{CLOCK_SKEW_MAX, HISTORY_BACKUPS_MAX, HISTORY_SPAN};
+use crate::record::BackupTime;
+use crate::repository::Repository;
+use crate::repository::names::{Manifest, ManifestBody, Name};
+use futures_util::{StreamExt, TryStreamExt};
+use std::collections::BTreeSet;
+use std::future::ready;
+
+/// Fails if the repository's last backups include one of another history, and then marks the repository for restores.
+/// Returns the time of the newest backup.
+pub(crate) async fn check(
+    cluster: Cluster<'_>,
+    repository: &Repository,
+) -> Result<Option<BackupTime>, BackupError> {
+    let latest = BackupTime(cluster.ask(Request::Now).await?).plus(CLOCK_SKEW_MAX);
+    let mut newest = None;
+    let is_recent = |manifest: &Manifest| {
+        // A backup from the future must not hide the others.
+        newest = newest.or(Some(manifest.time).filter(|time| *time <= latest));
+        ready(Ok(newest.is_none_or(|newest| newest.since(manifest.time) <= HISTORY_SPAN)))
+    };
+    let recent: Vec<Manifest> =
+        repository.manifests(None).take(HISTORY_BACKUPS_MAX).try_take_while(is_recent).try_collect().await?;
+    let mut known_runs = BTreeSet::new();
+    for manifest in recent {
+        if known_runs.contains(&manifest.run) || !is_unknown(cluster, manifest).await? {
+            known_runs.insert(manifest.run);
+            continue;
+        }
+        let body: Option<ManifestBody> = repository.get_if_intact(Name::Manifest(manifest)).await?;
+        if body.is_some_and(|body| body.is_noted) {
+            if !repository.has(Name::Fork).await? {
+                repository.put(Name::Fork, &()).await?;
+            }
+            return Err(BackupError::Diverged(repository.location.to_string()));
+        }
+    }
+    Ok(newest)
+}
+
+/// Whether the cluster certainly has no note of this manifest, or of a later one of its run.
+pub(crate) async fn is_unknown(cluster: Cluster<'_>, manifest: Manifest) -> Result<bool, BackupError> {
+    let noted: Option<u64> = cluster.ask(Request::Noted(manifest.run)).await?;
+    Ok(noted.is_some_and(|noted| noted < manifest.time.0))
+}

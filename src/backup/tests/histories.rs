@@ -1,0 +1,93 @@
+//! A cluster and a copy of it use one repository.
+
+use super::model::key;
+use super::repository::{filled, ship_changes};
+use super::world::World;
+use crate::repository::names::Name;
+use crate::{BackupError, BackupTime, PartitionFilter};
+use std::time::Duration;
+use tokio::time::sleep;
+use troupe_base::clock::{WallMs, simulate_clocks};
+
+/// The warnings of a restore of the newest backup into this cluster.
+async fn warnings(world: &World) -> String {
+    world.restore(&world.cluster, None, PartitionFilter::All).await.unwrap().1.warnings.concat()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_later_writer_stops_and_every_restore_is_warned() {
+    for (is_first_continuous, is_later_continuous) in
+        [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let back_up = async |world: &World, is_continuous| match is_continuous {
+            true => world.ship(1).await,
+            false => world.create().await,
+        };
+        let first = filled(2);
+        back_up(&first, is_first_continuous).await.unwrap();
+        let later = first.copy();
+        later.cluster.set(key(1, 1), None);
+        back_up(&first, is_first_continuous).await.unwrap();
+        assert!(warnings(&first).await.is_empty() && !first.verify().await.forked);
+        assert!(matches!(back_up(&later, is_later_continuous).await, Err(BackupError::Diverged(_))));
+        assert_eq!(first.restored(None).await.unwrap(), first.cluster.items());
+        assert!(first.verify().await.forked && warnings(&first).await.contains("Two copies"));
+        back_up(&first, is_first_continuous).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_was_made_during_a_run_does_not_know_the_rest_of_it() {
+    let original = filled(2);
+    let copy = async {
+        sleep(Duration::from_secs(3)).await;
+        original.copy()
+    };
+    let (_, copy) = tokio::join!(ship_changes(&original, 8), copy);
+    assert_eq!(copy.cluster.notes.borrow().len(), 1);
+    assert!(matches!(copy.create().await, Err(BackupError::Diverged(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_notices_a_backup_that_a_copy_has_put_between_its_own() {
+    let original = filled(2);
+    let intrude = async {
+        sleep(Duration::from_secs(150)).await;
+        original.copy().create().await.unwrap();
+        original.cluster.set(key(1, 1), None);
+    };
+    assert!(matches!(tokio::join!(original.ship(400), intrude).0, Err(BackupError::Diverged(_))));
+    assert!(original.verify().await.forked);
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_two_copies_that_scan_at_once_only_the_faster_one_completes_a_backup() {
+    let slow = filled(2);
+    let fast = slow.copy();
+    (0..600).for_each(|at| slow.cluster.set(key(at / 3, at % 3), Some(vec![1; 20])));
+    let (slow, fast) = tokio::join!(slow.create(), fast.create());
+    assert!(matches!((slow, fast), (Err(BackupError::Diverged(_)), Ok(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_from_the_future_hides_no_other_history_and_a_deleted_mark_hides_it_from_no_restore() {
+    let original = filled(2);
+    let now = WallMs(BackupTime::now().0);
+    simulate_clocks(WallMs(now.0 + 86_400_000));
+    original.create().await.unwrap();
+    simulate_clocks(now);
+    original.copy().create().await.unwrap();
+    assert!(matches!(original.create().await, Err(BackupError::Diverged(_))));
+    original.repository.delete(&[Name::Fork]).await.unwrap();
+    assert!(warnings(&original).await.contains("does not remember"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_cannot_store_notes_is_backed_up_and_not_taken_for_a_copy() {
+    let world = filled(2);
+    world.cluster.is_full.set(true);
+    ship_changes(&world, 4).await;
+    world.cluster.is_full.set(false);
+    assert_eq!(warnings(&world).await, "");
+    world.create().await.unwrap();
+}
