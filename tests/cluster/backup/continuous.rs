@@ -1,6 +1,7 @@
 use super::repository::{Repository, fill, items, text};
 use serde_json::json;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use troupe_harness::{Cluster, faketime, program, wait_for_text, wait_until};
 
@@ -89,9 +90,73 @@ fn a_copy_of_a_single_node_writes_no_backup_after_those_of_the_original() {
     fs::remove_dir_all(&meta).unwrap();
     fs::rename(image, meta).unwrap();
     cluster.start_node(0);
-    wait_for_text("a copy of this node", || cluster.try_command(0, &["alarms"]).text());
+    wait_for_text("a copy of this cluster", || cluster.try_command(0, &["alarms"]).text());
     assert_eq!(repository.restored(&cluster, 0, ""), stored);
     repository.refuses(&cli, "verify", "two copies");
+}
+
+/// Stops these nodes, changes their folders, and starts them again.
+fn while_stopped(cluster: &mut Cluster, nodes: &[usize], change: impl Fn(usize, &Path)) {
+    nodes.iter().for_each(|at| cluster.stop(*at));
+    nodes.iter().for_each(|at| change(*at, &cluster.home(*at).path().join("meta")));
+    nodes.iter().for_each(|at| cluster.start_node_unawaited(*at));
+    nodes.iter().for_each(|at| cluster.wait_until_it_responds(*at));
+    nodes.iter().for_each(|at| cluster.wait_until_served(*at));
+}
+
+#[test]
+fn a_copy_of_a_cluster_writes_no_backup_after_those_of_the_original_but_one_old_disk_is_no_copy() {
+    let [continuous, nightly] = [(); 2].map(|()| Repository::folder());
+    let mut cluster = Cluster::start_under(3, "", &continuous.settings());
+    let cli = cluster.members[0].cli.clone();
+    let image = |at: usize| nightly.home.path().join(format!("image{at}"));
+    let copy = |from: &Path, to: &Path| {
+        assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    };
+    let set_back = |at, meta: &Path| {
+        fs::remove_dir_all(meta).unwrap();
+        copy(&image(at), meta);
+    };
+    continuous.wait_until_shipped(&cli);
+    nightly.run(&cli, "create");
+    while_stopped(&mut cluster, &[0, 1, 2], |at, meta| copy(meta, &image(at)));
+    fill(&cluster.client(0), "original", 1, 2, 8);
+    let stored = items(&cluster.client(0));
+    continuous.wait_until_shipped(&cli);
+    nightly.run(&cli, "create");
+    while_stopped(&mut cluster, &[0], set_back);
+    nightly.run(&cli, "create");
+    [&continuous, &nightly].iter().for_each(|repository| _ = repository.run(&cli, "verify"));
+
+    while_stopped(&mut cluster, &[0, 1, 2], set_back);
+    nightly.refuses(&cli, "create", "a copy of this cluster");
+    (0..3).for_each(|at| {
+        _ = wait_for_text("a copy of this cluster", || cluster.try_command(at, &["alarms"]).text())
+    });
+    for repository in [continuous, nightly] {
+        assert_eq!(repository.restored(&cluster, 0, ""), stored);
+        repository.refuses(&cli, "verify", "two copies");
+    }
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn one_node_ships_although_the_repositorys_clock_is_ten_minutes_behind() {
+    let library = faketime().expect("libfaketime is installed");
+    let repository = Repository::folder();
+    let mut settings = repository.settings();
+    settings.extend([
+        ("LD_PRELOAD", library.to_str().unwrap()),
+        ("FAKETIME", "+600"),
+        ("DONT_FAKE_MONOTONIC", "1"),
+        ("NO_FAKE_STAT", "1"),
+    ]);
+    let cluster = Cluster::start_under(3, "", &settings);
+    wait_until("two nodes stand by", || {
+        let workers = (0..3).map(|at| cluster.command(at, &["worker", "list"])).collect::<String>();
+        if workers.matches("stands by").count() == 2 { Ok(()) } else { Err(workers) }
+    });
+    the_shipper(&cluster);
 }
 
 #[test]

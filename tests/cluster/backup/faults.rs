@@ -1,7 +1,8 @@
 use super::repository::{Repository, fill, items, text};
+use crate::stalled_disk::start_with_a_disk_that_stalls;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
@@ -77,6 +78,45 @@ fn the_deletion_of_a_long_range_is_in_a_backup_whole_or_not_at_all() {
         deletion.join().unwrap().expect(200);
     });
     assert_eq!(repository.restored(&cluster, 0, "").len(), 0);
+}
+
+/// A bucket has one item in each of eight partitions. A client sends a batch with an element for each, and hangs up while the
+/// disk stalls. Returns the number of items in a backup that begins then.
+fn items_after_a_hang_up(query: &[(&str, &str)], element: impl Fn(String) -> Value) -> usize {
+    let repository = Repository::folder();
+    let (cluster, sign) = start_with_a_disk_that_stalls(1, &repository.home);
+    let client = cluster.client(0);
+    fill(&client, "p", 8, 1, 1);
+    fs::write(&sign, "").unwrap();
+    let batch: Value = (0..8).map(|at| element(format!("p{at}"))).collect();
+    let connection = client.begin(client.request("POST", None, query).with_body(batch.to_string()));
+    wait_until("the batch waits for the disk", || match cluster.gauge(0, "lane_queue_bytes") {
+        0 => Err("the lane is idle".to_owned()),
+        _ => Ok(()),
+    });
+    drop(connection);
+    let mut backup =
+        Process::spawn(repository.command(&cluster.members[0].cli, "create").stdout(Stdio::null()));
+    // A backup that is not held up lists a bucket fewer times.
+    wait_until("the backup has ended, or keeps trying", || {
+        let listings = cluster.node(0).log().matches(r#""step":"list bucket"#).count();
+        if listings > 12 || backup.has_ended().is_some() { Ok(()) } else { Err(listings.to_string()) }
+    });
+    fs::remove_file(sign).unwrap();
+    assert!(backup.wait().success());
+    let restored = repository.restored(&cluster, 0, "");
+    assert_eq!(restored, items(&client));
+    restored.len()
+}
+
+#[test]
+fn a_backup_waits_for_the_insert_batch_of_a_client_that_has_hung_up() {
+    assert_eq!(items_after_a_hang_up(&[], |pk| json!({ "pk": pk, "sk": "new", "v": "" })), 16);
+}
+
+#[test]
+fn a_backup_waits_for_the_delete_batch_of_a_client_that_has_hung_up() {
+    assert_eq!(items_after_a_hang_up(&[("delete", "")], |pk| json!({ "partitionKey": pk })), 0);
 }
 
 #[test]
