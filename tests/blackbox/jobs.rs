@@ -38,6 +38,21 @@ fn a_lease_takes_the_due_jobs_in_their_order_and_no_other_item() {
 }
 
 #[test]
+fn a_job_that_was_taken_before_shares_its_take_with_no_other() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = unique("alone");
+    let enqueue = |name: &str| json!({ "sk": name, "enqueue": "" });
+    let take = || items(begin_take(&client, &pk, json!({ "lease": 3600, "limit": 10 })));
+    transact(&client, &pk, &json!([enqueue("a"), enqueue("b")])).expect(200);
+    let batch = take();
+    let [a, b] = [0, 1].map(|at| json!({ "sk": batch[at]["sk"], "requeue": true }));
+    transact(&client, &pk, &json!([enqueue("c"), a, b, enqueue("d"), enqueue("e")])).expect(200);
+    let batches = [(); 4].map(|()| column(&take(), "name"));
+    assert_eq!(json!(batches), json!([["c"], ["a"], ["b"], ["d", "e"]]));
+}
+
+#[test]
 fn a_take_that_deletes_leaves_jobs_alone_unless_it_asks_for_them() {
     let node = shared_node();
     let client = node.client();
@@ -62,7 +77,7 @@ fn a_job_comes_back_when_its_lease_ends_and_its_first_worker_has_lost_it() {
         |job: &Value| result_of(&client, &pk, &json!({ "sk": job["sk"], "delete": true }))["existed"].take();
     assert_eq!(acknowledge(&lost), false);
     transact(&client, &pk, &json!([{ "sk": lost["sk"], "requeue": true }])).expect(412);
-    let extended = result_of(&client, &pk, &json!({ "sk": held["sk"], "requeue": true, "delay": 7200 }));
+    let extended = result_of(&client, &pk, &json!({ "sk": held["sk"], "requeue": true, "lease": 7200 }));
     assert_eq!(acknowledge(&extended), true);
     assert_eq!(client.list(&json!({ "partitionKey": pk })), []);
 }

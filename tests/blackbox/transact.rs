@@ -166,6 +166,8 @@ fn a_transaction_that_is_not_understood_does_nothing() {
         (json!({ "sk": "k", "enqueue": "", "if": "absent" }), "neither 'if'"),
         (json!({ "sk": "k", "enqueue": "", "delay": 1e18 }), "'delay' must"),
         (json!({ "sk": "k", "requeue": true }), "job's key"),
+        (json!({ "sk": "k", "enqueue": "", "lease": 1 }), "'lease' needs"),
+        (json!({ "sk": "k", "requeue": true, "lease": 1, "delay": 1 }), "combined"),
     ] {
         let answer = transact(&client, &pk, &json!([{ "sk": "first", "set": "" }, op]));
         assert!(check_error(&answer, 400, "InvalidRequest").contains(naming), "{op}: {answer}");

@@ -248,7 +248,7 @@ fn the_bytes_of_a_transaction_never_change() {
         one(ItemAction::Add { amount: -1, min: None, max: Some(2), expiry: None }, "020100010400"),
         one(ItemAction::Touch(None), "0300"),
         one(ItemAction::Enqueue { value: value(), delay_ms: 9 }, "0401017609"),
-        one(ItemAction::Requeue { delay_ms: 9, is_attempt: false }, "050900"),
+        one(ItemAction::Requeue { delay_ms: 9, reason: crate::transact::RequeueReason::Retry }, "050900"),
         (take(TakeKind::Delete(KeyRange::all()), 2), "01000202000201".to_owned()),
         (take(TakeKind::Lease { lease_ms: 9 }, 2), "0101090201".to_owned()),
     ] {

@@ -1,6 +1,6 @@
 //! What the operations of one transaction do to its items.
 
-use super::request::{ItemAction, ItemOperation, JobKey, OperationResult};
+use super::request::{ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason};
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
@@ -126,14 +126,18 @@ impl Applier {
             }
             Some(ItemAction::Enqueue { value, delay_ms }) => {
                 job = Some((
-                    self.job_key(key.as_str(), 0, *delay_ms).map_err(refusal)?,
+                    self.job_key(key.as_str(), 0, false, *delay_ms).map_err(refusal)?,
                     vec![value.borrowed()],
                 ));
             }
-            Some(ItemAction::Requeue { delay_ms, is_attempt }) => {
+            Some(ItemAction::Requeue { delay_ms, reason }) => {
                 let old = JobKey::parse(key.as_str()).ok_or(FailureReason::Condition).map_err(refusal)?;
-                let attempts = old.attempts.saturating_add(u32::from(*is_attempt));
-                job = Some((self.job_key(old.name, attempts, *delay_ms).map_err(refusal)?, values()));
+                let attempts = old.attempts.saturating_add(u32::from(*reason == RequeueReason::Take));
+                let is_leased = *reason != RequeueReason::Retry;
+                job = Some((
+                    self.job_key(old.name, attempts, is_leased, *delay_ms).map_err(refusal)?,
+                    values(),
+                ));
                 replacement.push(Value::Tombstone);
             }
         }
@@ -168,9 +172,15 @@ impl Applier {
     }
 
     /// Fails only for a name that the gateway would have refused.
-    fn job_key(&mut self, name: &str, attempts: u32, delay_ms: u64) -> Result<SortKey, FailureReason> {
+    fn job_key(
+        &mut self,
+        name: &str,
+        attempts: u32,
+        is_leased: bool,
+        delay_ms: u64,
+    ) -> Result<SortKey, FailureReason> {
         let due_ms = self.now.jobs.0.saturating_add(delay_ms);
-        let key = JobKey { due_ms, serial: self.next_time(), attempts, name };
+        let key = JobKey { due_ms, serial: self.next_time(), attempts, is_leased, name };
         SortKey::new(&key.to_string()).map_err(|_| FailureReason::Condition)
     }
 }

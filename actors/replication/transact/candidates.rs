@@ -160,7 +160,7 @@ mod tests {
     fn a_job_that_is_due_only_since_the_read_keeps_a_take_from_answering_that_there_is_none() {
         let mut candidates = TakeCandidates::new(PARTITION, TakeKind::Lease { lease_ms: 1 }, WallMs(10), 0);
         for (due_ms, has_more) in [(21, false), (20, true)] {
-            let job = JobKey { due_ms, serial: 1, attempts: 0, name: "job" };
+            let job = JobKey { due_ms, serial: 1, attempts: 0, is_leased: false, name: "job" };
             candidates.add_written(PARTITION, &key(&job.to_string()), WallMs(20));
             assert_eq!((candidates.keys().len(), candidates.has_more()), (0, has_more));
         }

@@ -425,10 +425,15 @@ impl<'g> Evaluator<'g> {
                 continue;
             }
             bytes += weight(sort_key.as_str(), &shown);
-            if operations.len() >= query.items_max || (bytes > bytes_max && !operations.is_empty()) {
+            let is_alone = query.kind.takes_alone(sort_key.as_str());
+            let must_be_first = is_alone || bytes > bytes_max;
+            if operations.len() >= query.items_max || (must_be_first && !operations.is_empty()) {
                 break;
             }
             operations.push(query.kind.operation(sort_key.clone()));
+            if is_alone {
+                break;
+            }
         }
         self.candidates.get_mut(&id)?.skip(gone);
         Some(operations).filter(|operations| !operations.is_empty() || !has_more)

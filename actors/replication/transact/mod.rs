@@ -35,7 +35,7 @@ pub use apply::LeaderTime;
 pub use candidates::TakeCandidates;
 pub use group::{QueuedTransaction, group_size};
 pub use request::{
-    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, TakeKind, TakeQuery,
-    Transaction, TransactionBody,
+    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, RequeueReason, TakeKind,
+    TakeQuery, Transaction, TransactionBody,
 };
 pub use take::TakeWaiter;

@@ -93,9 +93,20 @@ pub enum ItemAction {
     Requeue {
         /// Milliseconds until it is due again, at most [`troupe_base::limits::JOB_DELAY_MS_MAX`].
         delay_ms: u64,
-        /// Whether this counts as an attempt, as a take does.
-        is_attempt: bool,
+        /// Why it moves.
+        reason: RequeueReason,
     },
+}
+
+/// Why a job moves to a new key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RequeueReason {
+    /// Its worker gives it back.
+    Retry,
+    /// A worker leases it, which counts as an attempt.
+    Take,
+    /// Its worker keeps it.
+    Extension,
 }
 
 /// What a take asks for.
@@ -226,10 +237,18 @@ impl TakeKind {
         }
     }
 
+    /// Whether the item shares its take with no other. A job that was taken before may have crashed its worker, and would
+    /// use up the attempts of the jobs beside it.
+    pub(super) fn takes_alone(&self, sort_key: &str) -> bool {
+        matches!(self, TakeKind::Lease { .. }) && JobKey::parse(sort_key).is_some_and(|job| job.attempts > 0)
+    }
+
     pub(super) fn operation(&self, sort_key: SortKey) -> ItemOperation {
         let action = match *self {
             TakeKind::Delete(_) => ItemAction::Set(Value::Tombstone),
-            TakeKind::Lease { lease_ms } => ItemAction::Requeue { delay_ms: lease_ms, is_attempt: true },
+            TakeKind::Lease { lease_ms } => {
+                ItemAction::Requeue { delay_ms: lease_ms, reason: RequeueReason::Take }
+            }
         };
         ItemOperation { sort_key, condition: None, wants_values: true, action: Some(action) }
     }
@@ -254,8 +273,8 @@ fn owned_values<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Value<
 // The sort key of a job. It holds all that a queue knows about the job, so a queue is nothing but items.
 //
 // ```text
-// ~job/1798761600123/663f6a2b1c478/2/mail-17
-//      due (13 digits) serial (13 hexadecimal digits) attempts name
+// ~job/1798761600123/663f6a2b1c478/2L/mail-17
+//      due (13 digits) serial (13 hexadecimal digits) attempts (and L if it is leased) name
 // ```
 
 const PREFIX: &str = "~job/";
@@ -272,6 +291,8 @@ pub struct JobKey<'k> {
     pub serial: u64,
     /// How often the job was taken.
     pub attempts: u32,
+    /// Whether a worker has it until it is due.
+    pub is_leased: bool,
     /// What its producer called it.
     pub name: &'k str,
 }
@@ -283,10 +304,14 @@ impl<'k> JobKey<'k> {
     /// `None` if the key is not that of a job.
     pub fn parse(sort_key: &'k str) -> Option<JobKey<'k>> {
         let mut parts = sort_key.strip_prefix(PREFIX)?.splitn(4, '/');
+        let due_ms = parts.next().filter(|due| due.len() == 13)?.parse().ok()?;
+        let serial = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let attempts = parts.next()?;
         Some(JobKey {
-            due_ms: parts.next().filter(|due| due.len() == 13)?.parse().ok()?,
-            serial: u64::from_str_radix(parts.next()?, 16).ok()?,
-            attempts: parts.next()?.parse().ok()?,
+            due_ms,
+            serial,
+            attempts: attempts.strip_suffix('L').unwrap_or(attempts).parse().ok()?,
+            is_leased: attempts.ends_with('L'),
             name: parts.next().filter(|name| (1..=JobKey::NAME_BYTES_MAX).contains(&name.len()))?,
         })
     }
@@ -306,8 +331,9 @@ impl<'k> JobKey<'k> {
 
 impl fmt::Display for JobKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JobKey { due_ms, serial, attempts, name } = *self;
-        write!(f, "{PREFIX}{:013}/{serial:013x}/{attempts}/{name}", due_ms.min(DUE_MS_MAX))
+        let JobKey { due_ms, serial, attempts, is_leased, name } = *self;
+        let lease = if is_leased { "L" } else { "" };
+        write!(f, "{PREFIX}{:013}/{serial:013x}/{attempts}{lease}/{name}", due_ms.min(DUE_MS_MAX))
     }
 }
 
@@ -318,10 +344,11 @@ mod tests {
 
     #[test]
     fn the_text_of_a_key_never_changes_and_always_fits() {
-        let key = JobKey { due_ms: 300, serial: 300, attempts: 2, name: "a/b" };
-        assert_eq!(key.to_string(), "~job/0000000000300/000000000012c/2/a/b");
+        let key = JobKey { due_ms: 300, serial: 300, attempts: 2, is_leased: true, name: "a/b" };
+        assert_eq!(key.to_string(), "~job/0000000000300/000000000012c/2L/a/b");
         let name = &"n".repeat(JobKey::NAME_BYTES_MAX);
-        let longest = JobKey { due_ms: u64::MAX, serial: u64::MAX, attempts: u32::MAX, name }.to_string();
+        let longest =
+            JobKey { due_ms: u64::MAX, serial: u64::MAX, attempts: u32::MAX, name, ..key }.to_string();
         assert!(longest.len() <= SORT_KEY_BYTES_MAX);
         assert_eq!((JobKey::parse(&(longest + "n")), JobKey::parse("~job/1/1/1/n")), (None, None));
         assert_eq!(JobKey::parse("~job/0000000000300/1/1/"), None, "no dead letter could have this name");
@@ -329,8 +356,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, attempts: u32, name in ".{1,9}") {
-            let key = JobKey { due_ms, serial, attempts, name: &name };
+        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, attempts: u32, is_leased: bool, name in ".{1,9}") {
+            let key = JobKey { due_ms, serial, attempts, is_leased, name: &name };
             let text = key.to_string();
             prop_assert_eq!(JobKey::parse(&text), Some(key));
             let is_due = [due_ms - 1, due_ms, u64::MAX].map(|now| JobKey::due_range(WallMs(now)).contains(&text));

@@ -17,8 +17,8 @@ use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Expiry, Value};
 use troupe_replication::transact::outcomes::keep_purging;
 use troupe_replication::transact::{
-    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, TakeKind, TakeQuery,
-    Transaction, TransactionBody,
+    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, RequeueReason, TakeKind,
+    TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::{Condition, FailureReason, Quota, ShardLimits, WriteError};
 use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
@@ -197,7 +197,10 @@ fn a_job_comes_back_after_its_lease_and_the_late_worker_cannot_touch_it() {
         sleep(Duration::from_millis(1100)).await;
         let second = cluster.lease(0).await.expect("its lease has ended");
         assert_eq!(name_and_attempts(&second), ("now", 2));
-        let extend = operation(key_of(&first), Some(ItemAction::Requeue { delay_ms: 9, is_attempt: false }));
+        let extend = operation(
+            key_of(&first),
+            Some(ItemAction::Requeue { delay_ms: 9, reason: RequeueReason::Extension }),
+        );
         assert!(matches!(cluster.decide(0, vec![extend]).await, Err(WriteError::ConditionFailed(_))));
         for (job, is_held) in [(first, false), (second, true)] {
             let acknowledge = operation(key_of(&job), Some(ItemAction::Set(Value::Tombstone)));

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use troupe_base::ids::SortKey;
 use troupe_causality::Value;
 use troupe_replication::transact::{
-    ItemAction, ItemOperation, JobKey, OperationResult, QueuedTransaction, RequestOutcome, TakeKind,
-    TransactionBody,
+    ItemAction, ItemOperation, JobKey, OperationResult, QueuedTransaction, RequestOutcome, RequeueReason,
+    TakeKind, TransactionBody,
 };
 use troupe_shard::WriteError;
 
@@ -55,7 +55,9 @@ impl Bank {
         };
         let action = match query.kind {
             TakeKind::Delete(_) => ItemAction::Set(Value::Tombstone),
-            TakeKind::Lease { lease_ms } => ItemAction::Requeue { delay_ms: lease_ms, is_attempt: true },
+            TakeKind::Lease { lease_ms } => {
+                ItemAction::Requeue { delay_ms: lease_ms, reason: RequeueReason::Take }
+            }
         };
         let taken = self.jobs().into_iter().take(results.clamp(1, query.items_max));
         Some(taken.map(|key| operation(key.as_str(), Some(action.clone()))).collect())
@@ -74,9 +76,14 @@ impl Bank {
             Some(ItemAction::Enqueue { value, .. }) => {
                 self.add_job(result, key.as_str(), 0, number(value)?)?;
             }
-            Some(ItemAction::Requeue { is_attempt, .. }) => {
+            Some(ItemAction::Requeue { reason, .. }) => {
                 let job = JobKey::parse(key.as_str())?;
-                self.add_job(result, job.name, job.attempts + u32::from(*is_attempt), old?)?;
+                self.add_job(
+                    result,
+                    job.name,
+                    job.attempts + u32::from(*reason == RequeueReason::Take),
+                    old?,
+                )?;
                 self.0.remove(key);
             }
             Some(other) => unreachable!("no client of the bank sends {other:?}"),

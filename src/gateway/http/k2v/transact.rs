@@ -23,7 +23,9 @@ use troupe_base::cluster_time::TtlStart;
 use troupe_base::ids::{Partition, SortKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, JOB_DELAY_MS_MAX};
 use troupe_causality::{TokenKey, Value};
-use troupe_replication::transact::{ItemAction, ItemOperation, JobKey, OperationResult, Transaction};
+use troupe_replication::transact::{
+    ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason, Transaction,
+};
 use troupe_shard::Receipt;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
@@ -94,6 +96,7 @@ pub(super) struct RawOperation<'b> {
     min: Option<i64>,
     max: Option<i64>,
     delay: Option<Seconds>,
+    lease: Option<Seconds>,
     ttl: Option<Seconds>,
     expires: Option<SecondsOrNever>,
 }
@@ -157,6 +160,8 @@ impl RawOperation<'_> {
             (!adds && self.min.or(self.max).is_some(), "'min' and 'max' need 'add'"),
             (self.min.zip(self.max).is_some_and(|(min, max)| min > max), "'min' may not exceed 'max'"),
             (self.delay.is_some() && !enqueues && !self.requeue, "'delay' needs 'enqueue' or 'requeue'"),
+            (self.lease.is_some() && !self.requeue, "'lease' needs 'requeue'"),
+            (self.lease.is_some() && self.delay.is_some(), "'lease' cannot be combined with 'delay'"),
             (
                 has_expiry && !(sets || adds || self.touch || enqueues),
                 "'ttl' and 'expires' need 'set', 'add', 'touch' or 'enqueue'",
@@ -185,7 +190,11 @@ impl RawOperation<'_> {
                 return Err(ApiError::JobNameTooLong { bytes_max: JobKey::NAME_BYTES_MAX });
             }
             Self { enqueue: Some(base64), .. } => ItemAction::Enqueue { value: value(base64)?, delay_ms },
-            Self { requeue: true, .. } => ItemAction::Requeue { delay_ms, is_attempt: false },
+            Self { lease: Some(lease), .. } => ItemAction::Requeue {
+                delay_ms: lease.ms_within("lease", 1..=JOB_DELAY_MS_MAX)?,
+                reason: RequeueReason::Extension,
+            },
+            Self { requeue: true, .. } => ItemAction::Requeue { delay_ms, reason: RequeueReason::Retry },
             Self { .. } => return Ok(None),
         }))
     }

@@ -16,8 +16,8 @@ use troupe_base::ids::SortKey;
 use troupe_base::limits::OUTCOME_KEPT_MS;
 use troupe_causality::Value;
 use troupe_replication::transact::{
-    Idempotency, ItemAction, QueuedTransaction, RequestOutcome, TakeCandidates, TakeKind, TakeQuery,
-    Transaction, TransactionBody,
+    Idempotency, ItemAction, QueuedTransaction, RequestOutcome, RequeueReason, TakeCandidates, TakeKind,
+    TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::WriteError;
 use troupe_store::Write;
@@ -271,7 +271,9 @@ impl Cluster {
             (12, Some(job)) => {
                 all(vec![on_job(job, ItemAction::Set(Value::Tombstone)), add(account, amount)])
             }
-            (13, Some(job)) => all(vec![on_job(job, ItemAction::Requeue { delay_ms: 0, is_attempt: false })]),
+            (13, Some(job)) => {
+                all(vec![on_job(job, ItemAction::Requeue { delay_ms: 0, reason: RequeueReason::Retry })])
+            }
             _ => all(vec![
                 operation("j", Some(ItemAction::Enqueue { value, delay_ms: 0 })),
                 add(account, amount),
