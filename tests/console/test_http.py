@@ -275,6 +275,22 @@ class Contents(unittest.TestCase):
                 path = page.link("Next")
             self.assertEqual(listed, list(expected))
 
+    def test_a_queue_shows_its_jobs_by_name_and_state(self):
+        past, future = "1700000000000", "9000000000000"
+        states = [(past, "0"), (past, "1L"), (future, "0"), (future, "2"), (future, "3"), (future, "1L")]
+        node.put("dev", [("mail", f"~job/{due}/{at:013x}/{tries}/<b>{at}", b"") for at, (due, tries) in enumerate(states)])
+        node.put("dev", [("mail", "~job/none", b""), ("failed", f"~job/{past}/{0:013x}/0/x", b""), ("no queue", "a", b"")])
+
+        def counts(**query):
+            page = operator.get(page_path("/browse", bucket="dev", **query)).text
+            return page, re.findall(r"<dt>(\w+)</dt><dd><strong>(\w+)", page)
+
+        page, stats = counts(pk="mail", dead="failed")
+        self.assertEqual(stats, [("Due", "2"), ("Delayed", "3"), ("Leased", "1"), ("Dead", "1")])
+        self.assertIn('the oldest <time datetime="2023-11-14T22:13:20Z"', page)
+        self.assertIn('>&lt;b&gt;5</a> <span class="badge neutral">leased', page.replace("<bdi>", "").replace("</bdi>", ""))
+        self.assertEqual((counts(pk="mail")[1][3], counts(pk="no queue")[1]), (("Dead", "unknown"), []))
+
     def test_a_search_that_finds_nothing_ends_and_can_be_continued(self):
         node.put("dev", [("haystack", f"{number:05}", b"v") for number in range(17_000)] + [("haystack", "16999", b"needle")])
         first = operator.get(page_path("/browse", bucket="dev", pk="haystack", conflicts=1))

@@ -68,3 +68,6 @@ pub(super) const ITEMS_BYTES_MAX: usize = 64 << 20;
 
 /// Pages of the store that one listing of the console scans. At the limit, it ends with a link to the rest.
 pub(super) const SCANNED_PAGES_MAX: usize = 16;
+
+/// Jobs that the page of a queue counts, the earliest first. Beyond that, it names the command that counts all.
+pub(super) const JOBS_COUNTED_MAX: u64 = 10_000;

@@ -1,6 +1,7 @@
 //! The partitions of a bucket and the items of a partition. A page reads only its own rows, however many there are.
 
 use super::buckets::{self, address, conflicts};
+use super::queue;
 use super::snippets::{self, read_when_changed};
 use crate::CallFailure;
 use crate::console::fields::url;
@@ -18,9 +19,10 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_causality::Item;
 use troupe_gateway::http::ApiError;
 use troupe_gateway::http::k2v::Listing;
+use troupe_replication::transact::JobKey;
 
 /// The fields of the query that select rows, besides `start`.
-const SELECTION: &[&str] = &["bucket", "pk", "prefix", "end", "reverse", "conflicts", "deleted"];
+const SELECTION: &[&str] = &["bucket", "pk", "prefix", "end", "reverse", "conflicts", "deleted", "dead"];
 
 /// What a list shows of an item.
 #[derive(Hash)]
@@ -100,7 +102,9 @@ async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallF
             }
         }
     });
-    Ok(html! { section.card { (range_filter(visit, &html! {})) div id="list" data-live { (rows) } } })
+    Ok(
+        html! { section.card { (range_filter(visit, &html! {}, &html! {})) div id="list" data-live { (rows) } } },
+    )
 }
 
 async fn partition(visit: &Visit<'_>, bucket: BucketId, key: &str) -> Result<(Markup, Updates), CallFailure> {
@@ -113,11 +117,13 @@ async fn partition(visit: &Visit<'_>, bucket: BucketId, key: &str) -> Result<(Ma
     let read =
         async || Ok(visit.items(READ_ITEMS)?.items(&partition, &listing, with_deleted, &summary).await?);
     let (page, fingerprint) = read_when_changed(visit, (&partition, query.get("prefix")), read).await?;
+    let jobs = queue::summary(visit, &partition).await?;
     let columns = [("Sort key", "third"), ("Value", ""), ("Size", "num wide")];
     let rows = rows(visit, &columns, page, |key, item| {
+        let href = query.url("/item", &["bucket", "pk"], &[("sk", key)]);
         html! {
             tr {
-                td { a.key href=(query.url("/item", &["bucket", "pk"], &[("sk", key)])) { (cell(key)) } }
+                td { @if let Some(job) = JobKey::parse(key) { (queue::label(&job, &href)) } @else { a.key href=(href) { (cell(key)) } } }
                 td.preview {
                     @if item.siblings > 1 { (badge(Tone::Warning, &format!("{} siblings", item.siblings))) " " }
                     @if let Some(unix_ms) = item.expires { span.badge.neutral { "expires " (when(&date(unix_ms))) } " " }
@@ -128,11 +134,15 @@ async fn partition(visit: &Visit<'_>, bucket: BucketId, key: &str) -> Result<(Ma
         }
     });
     let options = html! { (checkbox("Conflicts only", "conflicts", conflicts_only)) (checkbox("Deleted too", "deleted", with_deleted)) };
+    let dead_letters =
+        html! { @if jobs.is_some() { (field("Dead letters", "dead", query.text("dead"), "partition key")) } };
     let body = html! {
-        section.card { (range_filter(visit, &options)) div id="list" data-live { (rows) } }
+        div id="queue" data-live { @if let Some(jobs) = &jobs { (jobs) } }
+        section.card { (range_filter(visit, &dead_letters, &options)) div id="list" data-live { (rows) } }
         div id="snippets" data-live { (snippets::of_range(visit, &listing)) }
     };
-    Ok((body, Updates::OnChange(fingerprint)))
+    // Jobs become due without a write.
+    Ok((body, if jobs.is_some() { Updates::Periodic } else { Updates::OnChange(fingerprint) }))
 }
 
 fn summarise(item: &Item<'_>) -> ItemSummary {
@@ -146,7 +156,7 @@ fn summarise(item: &Item<'_>) -> ItemSummary {
     }
 }
 
-fn range_filter(visit: &Visit<'_>, options: &Markup) -> Markup {
+fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Markup {
     let query = &visit.query;
     // A hidden field would change the line ends in a key, so such a key travels in hex.
     let partition = hex::encode(query.text("pk"));
@@ -154,6 +164,7 @@ fn range_filter(visit: &Visit<'_>, options: &Markup) -> Markup {
         (field("Prefix", "prefix", query.text("prefix"), "any"))
         (field("Start", "start", query.text("start"), "first"))
         (field("End, exclusive", "end", query.text("end"), "last"))
+        (more_fields)
         div.buttons { (checkbox("Reverse", "reverse", query.has("reverse"))) (options) }
     };
     let key = if query.text("pk").contains(char::is_control) {

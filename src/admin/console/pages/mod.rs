@@ -9,6 +9,7 @@ mod item;
 mod keys;
 mod layout;
 mod overview;
+mod queue;
 mod snippets;
 
 use super::fields::{Fields, failure};
