@@ -15,7 +15,7 @@ start_node() { # FOLDER COMMAND...
         kill -0 "$node" || fail "the node has ended: $(cat "$node_output.log")"
         sleep 0.1
     done
-    for name in K2V_ENDPOINT AWS_REGION AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY TROUPE_CONFIG_FILE K2V_BUCKET; do
+    for name in K2V_URL K2V_ENDPOINT AWS_REGION AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY TROUPE_CONFIG_FILE K2V_BUCKET; do
         grep -q "^export $name=" "$node_output" || fail "\`$*\` does not print $name: $(cat "$node_output.log")"
     done
 }

@@ -12,6 +12,8 @@ set -eu
 troupe=${TROUPE:-troupe}
 cli=${K2V_CLI:-k2v-cli}
 copy=debian-packages-copy
+# The URL names another bucket.
+unset K2V_URL
 export K2V_BUCKET=debian-packages
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

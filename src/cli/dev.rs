@@ -6,6 +6,7 @@ use crate::logging;
 use crate::provision;
 use crate::provision::Credentials;
 use clap::Args;
+use k2v_client::ConnectionUrl;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -101,6 +102,15 @@ fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path,
         text += &format!("# Admin API: http://{} (see `troupe admin-token create`)\n", reachable(addr));
     }
     text += &format!("# Console: {console} (works once; `troupe console` prints another)\n");
+    let url = ConnectionUrl {
+        endpoint: endpoint.clone(),
+        region: config.k2v.region.clone(),
+        key_id: credentials.id.to_string(),
+        secret: credentials.secret.reveal().to_owned(),
+        session_token: None,
+        bucket: Some(BUCKET.to_owned()),
+    };
+    text += &format!("export K2V_URL={}\n", quoted(&url.reveal()));
     text += &format!(
         "export K2V_ENDPOINT={endpoint}\nexport AWS_REGION={}\nexport AWS_ACCESS_KEY_ID={}\nexport \
          AWS_SECRET_ACCESS_KEY={}\nexport TROUPE_CONFIG_FILE={}\nexport K2V_BUCKET={BUCKET}",

@@ -8,6 +8,7 @@ use super::search::{find_bucket, find_key};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use jiff::Timestamp;
+use k2v_client::ConnectionUrl;
 use serde_json::json;
 use std::io;
 use std::num::NonZeroU64;
@@ -16,9 +17,10 @@ use troupe_admin::model::{
     ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
 };
 use troupe_base::clock::wall_now;
-use troupe_config::{Bytes, cleaned};
+use troupe_config::{Bytes, Config, ListenAddr, cleaned};
 use troupe_gateway::http::delegation::Policy;
 use troupe_gateway::http::sigv4::session_secret;
+use troupe_node::reachable;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {
@@ -120,7 +122,12 @@ pub(super) struct ImportArgs {
     yes: bool,
 }
 
-pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, CliError> {
+/// `config` is the node's, unless the command runs on another machine.
+pub(super) async fn run(
+    client: &Client,
+    command: KeyCommand,
+    config: Option<&Config>,
+) -> Result<Report, CliError> {
     match command {
         KeyCommand::List => list(client).await,
         KeyCommand::Info { key, show_secret } => {
@@ -135,7 +142,8 @@ pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, 
                 limits: args.limits.changes(),
                 ..UpdateKeyRequestBody::default()
             };
-            Ok(show(&client.post("CreateKey", &[], &request).await?))
+            let key = client.post("CreateKey", &[], &request).await?;
+            Ok(show(&key).followed_by(&export_url(&key, config)))
         }
         KeyCommand::Rename { key, new_name } => {
             update(client, &key, UpdateKeyRequestBody { name: Some(new_name), ..Default::default() }).await
@@ -210,6 +218,27 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         None => key.access_key_id.clone(),
     };
     Report::new(key, text).short(short)
+}
+
+/// The line that gives a client the key. Words in capitals stand for what the command cannot know.
+fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
+    let k2v = config.map(|config| &config.k2v);
+    let host = match k2v.and_then(|k2v| k2v.bind_addr.as_ref()) {
+        Some(ListenAddr::Tcp(addr)) if !addr.ends_with(":0") => {
+            addr.parse().map_or_else(|_| addr.clone(), |addr| reachable(addr).to_string())
+        }
+        _ => "HOST:PORT".to_owned(),
+    };
+    let scheme = if k2v.is_some_and(|k2v| k2v.tls.is_some()) { "https" } else { "http" };
+    let url = ConnectionUrl {
+        endpoint: format!("{scheme}://{host}"),
+        region: k2v.map_or("garage", |k2v| &k2v.region).to_owned(),
+        key_id: key.access_key_id.clone(),
+        secret: key.secret_access_key.clone().unwrap_or_default(),
+        session_token: None,
+        bucket: Some("BUCKET".to_owned()),
+    };
+    format!("==== FOR CLIENTS, WITH YOUR BUCKET AND NODES ====\nexport K2V_URL='{}'", url.reveal())
 }
 
 fn revocations(key: &GetKeyInfoResponse) -> String {
@@ -334,7 +363,7 @@ pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Repo
     let secret = session_secret(parent_secret, &token);
     let expiration = format!("{:.0}", args.expires_in);
     let text = format!(
-        "# Valid until {expiration}\nexport AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}\n\
+        "# Valid until {expiration}\nunset K2V_URL\nexport AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}\n\
          export AWS_SESSION_TOKEN={token}"
     );
     let answer = json!({

@@ -228,7 +228,7 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Layout(command) => layout::run(&client()?, command).await,
         Command::Upgrade(command) => upgrade::run(&client()?, command).await,
         Command::Bucket(command) => bucket::run(&client()?, command).await,
-        Command::Key(command) => key::run(&client()?, command).await,
+        Command::Key(command) => key::run(&client()?, command, load().ok().as_ref()).await,
         Command::AdminToken(command) => admin_token::run(&client()?, command).await,
         Command::JsonApi(args) => json_api::run(&client()?, args).await,
         Command::Completions(args) => Ok(completions(&args, definitions())),

@@ -47,6 +47,11 @@ impl Report {
         Report { short: Some(short.into()), ..self }
     }
 
+    /// Adds a paragraph to the text form.
+    pub(super) fn followed_by(self, paragraph: &str) -> Report {
+        Report { text: format!("{}\n\n{paragraph}", self.text), ..self }
+    }
+
     /// Makes the command fail after the report is printed.
     pub(super) fn failing(self, failure: Option<CliError>) -> Report {
         Report { failure, ..self }

@@ -126,6 +126,7 @@ is_watched() { # PARTITION
 "$troupe" dev --k2v-addr 127.0.0.1:0 --admin-addr 127.0.0.1:0 --rpc-addr 127.0.0.1:0 >exports 2>node.log &
 await grep -qs '^export K2V_BUCKET=' exports
 eval "$(grep '^export ' exports)"
+unset K2V_URL
 k2v_port=${K2V_ENDPOINT##*:}
 admin_port=$(sed -nE 's,^# Admin API: http://[^:]+:([0-9]+).*,\1,p' exports)
 head -c 1048576 /dev/urandom >value

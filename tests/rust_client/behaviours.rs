@@ -1,7 +1,7 @@
 //! The library has the behaviours of `docs/reference/client-behaviours.md`, at three real nodes of which one is killed half way.
 //! Each behaviour is a function of its name, which also names its partition.
 
-use crate::lossy_proxy::{Fate, LossyProxy};
+use crate::faulty_proxy::{FaultyProxy, fault_cases};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::BoxStream;
@@ -9,13 +9,14 @@ use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use k2v_client::{
     BatchDelete, BatchInsert, BatchRead, Bucket, Call, Delegation, Error, ErrorClass, Event, Expiry,
-    FailureReason, Items, K2vClient, KeyRange, Lock, Op, Partition, Queue, RateLimit, RetryPolicy, Scope,
-    Union, Value, to_json,
+    FailureReason, Items, K2vClient, KeyRange, Lock, Op, Partition, Queue, QueueStats, RateLimit,
+    RetryPolicy, Scope, Union, Value, to_json,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::num::NonZeroU64;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{BUCKET, Cluster, free_address};
@@ -24,6 +25,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const MOMENT: Duration = Duration::from_millis(250);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3"]
 async fn the_library_has_the_behaviours_of_every_client() {
     let mut cluster = Cluster::start(3);
     let endpoints: Vec<_> =
@@ -75,6 +77,13 @@ async fn the_library_has_the_behaviours_of_every_client() {
         stuck_dead_letter_holds_up_no_job(&bucket, &endpoints[0]);
         delegated_limits_apply(&bucket, &endpoints[0]);
         revoked_credentials_are_denied(&bucket, &endpoints[0]);
+        faults_have_the_listed_outcomes(&cluster);
+        nearest_endpoint_is_preferred(&cluster);
+        endless_waits_outlast_an_outage(&cluster);
+        iterated_job_is_renewed();
+        crashing_job_spares_its_batch(&bucket);
+        queue_is_counted(&bucket);
+        url_opens_the_bucket_in_any_region(&cluster);
     }
     kill_the_first_node_under_load(&mut cluster, &bucket).await;
     check! {
@@ -154,12 +163,8 @@ fn class(result: Result<impl Debug, Error>) -> ErrorClass {
 }
 
 /// The same partition through a proxy in front of a node that stays up.
-async fn behind_proxy(
-    partition: &Partition,
-    cluster: &Cluster,
-    fate: fn(usize) -> Fate,
-) -> (Partition, LossyProxy) {
-    let proxy = LossyProxy::start(cluster.members[1].k2v_addr, fate).await;
+fn behind_proxy(partition: &Partition, cluster: &Cluster, script: &str) -> (Partition, FaultyProxy) {
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, script);
     (bucket_at(cluster, &proxy.endpoint).partition(partition.key()), proxy)
 }
 
@@ -353,8 +358,8 @@ async fn queue_redelivers_until_acknowledged(partition: &Partition) {
     let queue = Queue::new(partition).lease(MOMENT);
     let name = queue.put("v").await.unwrap();
     let mut jobs = queue.jobs();
-    let mut first = jobs.try_next().await.unwrap().unwrap();
-    let mut second = jobs.try_next().await.unwrap().unwrap();
+    let first = queue.take(HOUR, 1).await.unwrap().remove(0);
+    let second = jobs.try_next().await.unwrap().unwrap();
     assert!(!first.extend(HOUR).await.unwrap() && !first.ack().await.unwrap());
     assert!(second.extend(HOUR).await.unwrap() && queue.take(MOMENT * 2, 1).await.unwrap().is_empty());
     assert!(second.retry(Duration::ZERO).await.unwrap());
@@ -383,7 +388,7 @@ async fn queue_moves_failing_jobs_to_dead_letters(partition: &Partition, bucket:
     assert!(sort_keys(partition.items()).await.is_empty());
     queue.put("abandoned").await.unwrap();
     let late = queue.take(HOUR, 1).await.unwrap().remove(0);
-    partition.transact(&[Op::requeue(late.key())]).await.unwrap();
+    partition.transact(&[Op::requeue(late.key().await)]).await.unwrap();
     queue.put("good").await.unwrap();
     assert_eq!(queue.take(Duration::ZERO, 1).await.unwrap()[0].value, "good");
     assert!(!late.retry(HOUR).await.unwrap());
@@ -617,7 +622,7 @@ async fn stuck_dead_letter_holds_up_no_job(partition: &Partition, bucket: &Bucke
     for limit in [Some(1), Some(9), None] {
         queue.put("abandoned").await.unwrap();
         let abandoned = queue.take(HOUR, 1).await.unwrap().remove(0);
-        partition.transact(&[Op::requeue(abandoned.key())]).await.unwrap();
+        partition.transact(&[Op::requeue(abandoned.key().await)]).await.unwrap();
         if let Some(limit) = limit {
             queue.put("sound").await.unwrap();
             assert_eq!(queue.take(HOUR, limit).await.unwrap()[0].value, "sound");
@@ -666,10 +671,7 @@ async fn revoked_credentials_are_denied(partition: &Partition, bucket: &Bucket, 
 }
 
 async fn slow_down_is_awaited_at_the_same_node(partition: &Partition, cluster: &Cluster) {
-    let fate = |number: usize| {
-        [Fate::SlowDown, Fate::Pass, Fate::SlowDown, Fate::Pass, Fate::SlowDownForLong][number]
-    };
-    let (_, proxy) = behind_proxy(partition, cluster, fate).await;
+    let (_, proxy) = behind_proxy(partition, cluster, "slow,pass,slow,pass,stop");
     // It never answers, so it cannot win a probe against a slow first endpoint.
     let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoints = format!("{},http://{}", proxy.endpoint, other.local_addr().unwrap());
@@ -681,25 +683,21 @@ async fn slow_down_is_awaited_at_the_same_node(partition: &Partition, cluster: &
 }
 
 async fn slow_down_beyond_the_deadline_is_an_error(partition: &Partition, cluster: &Cluster) {
-    let lost_then_slowed = |number| if number == 0 { Fate::LoseAnswer } else { Fate::SlowDownForLong };
-    let (slowed, proxy) = behind_proxy(partition, cluster, lost_then_slowed).await;
+    let (slowed, proxy) = behind_proxy(partition, cluster, "lose,stop+");
     assert_eq!(class(slowed.incr("n", 1).await), ErrorClass::OutcomeUnknown);
     for error in [slowed.incr("n", 1).await.unwrap_err(), slowed.insert("s", "v").await.unwrap_err()] {
         assert_eq!((error.class(), error.retry_after()), (ErrorClass::Unavailable, Some(HOUR)));
     }
     assert_eq!(proxy.writes(), 4);
 
-    let after_the_claim = |number| if number == 0 { Fate::Pass } else { Fate::SlowDown };
-    let (slowed, proxy) = behind_proxy(partition, cluster, after_the_claim).await;
+    let (slowed, _) = behind_proxy(partition, cluster, "pass,slow+");
     let held = Lock::new(&slowed, "lock").lease(Duration::from_secs(8)).acquire().await.unwrap();
     let lost = held.run(|_| std::future::pending::<()>()).await;
     assert!(matches!(&lost, Err(Error::LockLost(Some(cause))) if cause.retry_after().is_some()), "{lost:?}");
-    drop(proxy);
 }
 
 async fn garbled_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {
-    let first = |number| if number == 0 { Fate::GarbleAnswer } else { Fate::Pass };
-    let (lossy, proxy) = behind_proxy(partition, cluster, first).await;
+    let (lossy, proxy) = behind_proxy(partition, cluster, "garble");
     assert_eq!((lossy.incr("n", 1).await.unwrap(), proxy.writes()), (1, 2));
 }
 
@@ -725,6 +723,121 @@ async fn errors_have_classes(partition: &Partition, cluster: &Cluster) {
     assert_eq!(class(unreachable.partition("p").create("s", "v").await), ErrorClass::Unavailable);
 }
 
+async fn faults_have_the_listed_outcomes(partition: &Partition, cluster: &Cluster) {
+    partition.set("s", "v").await.unwrap();
+    let key = &cluster.credentials;
+    join_all(fault_cases(cluster.members[1].k2v_addr).iter().map(async |case| {
+        let builder = K2vClient::builder(&key.region, &case.endpoints, &key.key_id, &key.secret);
+        let client =
+            builder.request_timeout(HOUR).retry(RetryPolicy { deadline: HOUR, ..RetryPolicy::default() });
+        let faulty = client.build().unwrap().bucket(BUCKET).partition(partition.key());
+        let result = match case.call {
+            "get" => faulty.get("s").await.map(|item| assert_eq!(item.values, ["v".into()])),
+            "incr" => faulty.incr(&case.name, 1).await.map(drop),
+            _ => faulty.insert(&case.name, "1").await.map(drop),
+        };
+        match (case.outcome.as_str(), result) {
+            ("ok", Ok(())) => {
+                assert!(case.call == "get" || text(partition, &case.name).await.unwrap() == "1", "{case:?}")
+            }
+            ("unknown", Err(Error::OutcomeUnknown(_))) => {}
+            (_, result) => panic!("{case:?}: {result:?}"),
+        }
+    }))
+    .await;
+}
+
+async fn nearest_endpoint_is_preferred(partition: &Partition, cluster: &Cluster) {
+    let [far, near] =
+        ["all:far+", "pass"].map(|script| FaultyProxy::start(cluster.members[1].k2v_addr, script));
+    let both = bucket_at(cluster, &format!("{},{}", far.endpoint, near.endpoint)).partition(partition.key());
+    for (script, preferred) in [("pass", &near), ("all:refuse+", &far), ("pass", &near)] {
+        near.set_script(script);
+        while !both.presign_get("s", HOUR).unwrap().starts_with(&format!("{}/", preferred.endpoint)) {
+            both.get("s").await.unwrap();
+        }
+    }
+}
+
+async fn endless_waits_outlast_an_outage(partition: &Partition, cluster: &Cluster) {
+    let reports = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&reports);
+    let report = move |_: &Error| _ = counter.fetch_add(1, Ordering::Relaxed);
+    let (away, proxy) = behind_proxy(partition, cluster, "unavailable,full,full,pass,full");
+    Queue::new(partition).put("v").await.unwrap();
+    let queue = Queue::new(&away).lease(HOUR).on_interruption(report.clone());
+    assert!(!queue.jobs().try_next().await.unwrap().unwrap().ack().await.unwrap());
+    assert_eq!(reports.load(Ordering::Relaxed), 3);
+    proxy.set_script("unavailable,full,full");
+    assert!(Lock::new(&away, "lock").on_interruption(report).acquire().await.unwrap().is_held());
+    assert_eq!(reports.load(Ordering::Relaxed), 5);
+    proxy.set_script("deny+");
+    assert_eq!(class(queue.jobs().try_next().await), ErrorClass::Denied);
+}
+
+async fn iterated_job_is_renewed(partition: &Partition) {
+    // A busy machine may delay a renewal beyond the lease, so the lease grows until it is kept.
+    for lease in [1, 4, 16].map(Duration::from_secs) {
+        let queue = Queue::new(partition).lease(lease);
+        queue.put("slow").await.unwrap();
+        let job = queue.jobs().try_next().await.unwrap().unwrap();
+        match queue.take(lease + MOMENT, 1).await.unwrap().pop() {
+            Some(stolen) => assert!(stolen.ack().await.unwrap()),
+            None => {
+                drop(job);
+                return assert_eq!(queue.take(HOUR, 1).await.unwrap()[0].attempts, 2);
+            }
+        }
+    }
+    panic!("the lease is not renewed");
+}
+
+async fn crashing_job_spares_its_batch(partition: &Partition, bucket: &Bucket) {
+    for max_attempts in [1, 2] {
+        let dead = bucket.partition(format!("{}/{max_attempts}", partition.key()));
+        let queue = Queue::new(partition).lease(HOUR).dead_letter(max_attempts, &dead);
+        partition.transact(&["a", "crash", "b"].map(|name| Op::enqueue(name, name))).await.unwrap();
+        while let jobs = queue.take(Duration::ZERO, 9).await.unwrap()
+            && !jobs.is_empty()
+        {
+            let crashes = jobs.iter().any(|job| job.name == "crash");
+            for job in jobs {
+                let key = job.key().await;
+                partition
+                    .transact(&[if crashes { Op::requeue(key) } else { Op::delete(key) }])
+                    .await
+                    .unwrap();
+            }
+        }
+        let letters = Queue::new(&dead).take(Duration::ZERO, 9).await.unwrap();
+        assert_eq!(Vec::from_iter(letters.into_iter().map(|job| job.name)), ["crash"]);
+    }
+}
+
+async fn queue_is_counted(partition: &Partition, bucket: &Bucket) {
+    let dead = bucket.partition(format!("{}/dead", partition.key()));
+    let queue = Queue::new(partition).lease(HOUR).dead_letter(9, &dead);
+    assert_eq!(queue.stats().await.unwrap(), QueueStats::default());
+    partition.set_many([("state", ""), ("~job/none", "")], Expiry::Never).await.unwrap();
+    partition.transact(&["j"; 7].map(|name| Op::enqueue(name, ""))).await.unwrap();
+    let mut jobs = queue.take(HOUR, 4).await.unwrap();
+    assert!(jobs[0].extend(HOUR).await.unwrap() && jobs.remove(1).retry(HOUR).await.unwrap());
+    queue.put_delayed("", HOUR).await.unwrap();
+    Queue::new(&dead).put("").await.unwrap();
+    let stats = queue.stats().await.unwrap();
+    assert_eq!([stats.due, stats.delayed, stats.leased, stats.dead], [3, 2, 3, 1]);
+    assert!(!stats.oldest_age.is_zero() && stats.oldest_age < HOUR, "{stats:?}");
+}
+
+async fn url_opens_the_bucket_in_any_region(partition: &Partition, cluster: &Cluster) {
+    let key = &cluster.credentials;
+    let hosts = format!("{},{}", free_address(), cluster.members[1].k2v_addr);
+    let url = format!("k2v://{}:{}@{hosts}/{BUCKET}?region=eu-west-1", key.key_id, key.secret);
+    let bucket = Bucket::from_url(&url).unwrap();
+    assert_eq!(bucket.partition(partition.key()).incr("n", 1).await.unwrap(), 1);
+    assert!(!format!("{bucket:?}").contains(&key.secret));
+}
+
 async fn dead_endpoint_is_skipped(partition: &Partition, cluster: &Cluster) {
     let endpoints = format!("http://{},http://{}", free_address(), cluster.members[1].k2v_addr);
     let fresh = || bucket_at(cluster, &endpoints).partition(partition.key());
@@ -734,23 +847,20 @@ async fn dead_endpoint_is_skipped(partition: &Partition, cluster: &Cluster) {
 }
 
 async fn unapplied_write_is_repeated(partition: &Partition, cluster: &Cluster) {
-    let twice = |number| if number < 2 { Fate::RefuseUnapplied } else { Fate::Pass };
-    let (lossy, proxy) = behind_proxy(partition, cluster, twice).await;
+    let (lossy, proxy) = behind_proxy(partition, cluster, "refuse,refuse");
     lossy.create("s", "v").await.unwrap();
     assert_eq!((proxy.writes(), text(partition, "s").await.unwrap()), (3, "v".to_owned()));
 }
 
 async fn lost_answer_is_repeated_only_if_safe(partition: &Partition, cluster: &Cluster) {
-    let but_the_second = |number| if number == 1 { Fate::Pass } else { Fate::LoseAnswer };
-    let (lossy, proxy) = behind_proxy(partition, cluster, but_the_second).await;
+    let (lossy, proxy) = behind_proxy(partition, cluster, "lose,pass,lose+");
     lossy.insert("a", "v").token(&lossy.get("a").await.unwrap().token).await.unwrap();
     assert_eq!(class(lossy.insert("b", "v").await), ErrorClass::OutcomeUnknown);
     assert_eq!(proxy.writes(), 3);
 }
 
 async fn lost_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {
-    let every_other = |number| if number % 2 == 0 { Fate::LoseAnswer } else { Fate::Pass };
-    let (lossy, proxy) = behind_proxy(partition, cluster, every_other).await;
+    let (lossy, proxy) = behind_proxy(partition, cluster, &["lose,pass"; 20].join(","));
     assert_eq!(lossy.incr("a", 1).await.unwrap(), 1);
     lossy.create("b", "v").await.unwrap();
     let batch = [BatchInsert::new(partition.key(), "c", "v").if_absent()];
@@ -766,8 +876,7 @@ async fn lost_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {
 }
 
 async fn refusal_after_a_lost_answer_is_unknown(partition: &Partition, cluster: &Cluster) {
-    let lost_then_denied = |number| if number == 0 { Fate::LoseAnswer } else { Fate::Deny };
-    let (lossy, _proxy) = behind_proxy(partition, cluster, lost_then_denied).await;
+    let (lossy, _proxy) = behind_proxy(partition, cluster, "lose,deny+");
     assert_eq!(class(lossy.incr("n", 1).await), ErrorClass::OutcomeUnknown);
     assert_eq!(class(lossy.incr("n", 1).await), ErrorClass::Denied);
     assert_eq!(text(partition, "n").await.unwrap(), "1");
@@ -775,7 +884,7 @@ async fn refusal_after_a_lost_answer_is_unknown(partition: &Partition, cluster: 
 
 async fn update_stops_at_an_unknown_outcome(partition: &Partition, cluster: &Cluster) {
     let key = &cluster.credentials;
-    let proxy = LossyProxy::start(cluster.members[1].k2v_addr, |_| Fate::LoseAnswer).await;
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "lose+");
     let policy = RetryPolicy { deadline: Duration::from_secs(3), ..RetryPolicy::default() };
     let client = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret).retry(policy);
     let lossy = client.build().unwrap().bucket(BUCKET).partition(partition.key());
@@ -860,7 +969,7 @@ async fn poll_waits_for_a_change(partition: &Partition) {
 }
 
 async fn write_repeated_by_a_proxy_is_applied_once(partition: &Partition, cluster: &Cluster) {
-    let (repeating, proxy) = behind_proxy(partition, cluster, |_| Fate::LoseAnswerAndRepeat).await;
+    let (repeating, proxy) = behind_proxy(partition, cluster, "repeat+");
     repeating.create("lock", "mine").await.unwrap();
     assert_eq!(repeating.incr("count", 1).await.unwrap(), 1);
     assert!(repeating.delete("lock").await.unwrap());
@@ -868,11 +977,7 @@ async fn write_repeated_by_a_proxy_is_applied_once(partition: &Partition, cluste
 }
 
 async fn etag_survives_a_compressing_proxy(partition: &Partition, cluster: &Cluster) {
-    let mark = |line: &str| match line.strip_prefix("etag: ") {
-        Some(etag) => Some(format!("etag: W/\"{}-gzip\"", etag.trim_matches('"'))),
-        None => Some(line.to_owned()),
-    };
-    let proxy = LossyProxy::start_rewriting(cluster.members[1].k2v_addr, |_| Fate::Pass, mark).await;
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "all:compress+");
     let compressed = bucket_at(cluster, &proxy.endpoint).partition(partition.key());
     let written = compressed.set("count", "1").await.unwrap();
     assert_eq!(partition.get("count").await.unwrap().etag, Some(written.etag));
@@ -887,10 +992,10 @@ async fn watch_of_many_partitions_resumes(partition: &Partition, cluster: &Clust
         .insert_batch(&keys.iter().map(|pk| BatchInsert::new(pk, "old", "v")).collect::<Vec<_>>())
         .await
         .unwrap();
-    let proxy = LossyProxy::start(cluster.members[1].k2v_addr, |_| Fate::Pass).await;
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "all:limit+");
     let mut events = bucket_at(cluster, &proxy.endpoint).watch_partitions(&keys);
     while events.try_next().await.unwrap() != Some(Event::Ready) {}
-    proxy.cut().await;
+    proxy.cut();
     bucket.insert_item(&keys[63], "new", "v", None).await.unwrap();
     loop {
         match events.try_next().await.unwrap().unwrap() {
@@ -902,9 +1007,7 @@ async fn watch_of_many_partitions_resumes(partition: &Partition, cluster: &Clust
 
 /// The proxy makes the client's clock wrong, and a node corrects it.
 async fn wrong_clock_is_corrected(partition: &Partition, cluster: &Cluster) {
-    static IS_MISDATED: AtomicBool = AtomicBool::new(false);
-    let twice = |number| if number < 2 { Fate::RefuseForItsTime } else { Fate::Pass };
-    let proxy = LossyProxy::start(cluster.members[1].k2v_addr, twice).await;
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "skew,skew");
     let bucket = bucket_at(cluster, &proxy.endpoint);
     let misled = bucket.partition(partition.key());
     assert!(matches!(misled.create("s", "v").await, Err(Error::ClockSkew(_))));
@@ -922,13 +1025,7 @@ async fn wrong_clock_is_corrected(partition: &Partition, cluster: &Cluster) {
     assert_eq!(derived_are_valid().await, (true, true));
 
     // A wrong `Date` misleads only the ids, and the next answer corrects them.
-    let misdate = |line: &str| match line.split_once(": ") {
-        Some(("date", _)) if !IS_MISDATED.swap(true, Ordering::Relaxed) => {
-            Some("date: Fri, 01 Jan 2100 00:00:00 GMT".into())
-        }
-        _ => Some(line.to_owned()),
-    };
-    let proxy = LossyProxy::start_rewriting(cluster.members[1].k2v_addr, |_| Fate::Pass, misdate).await;
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "misdate");
     let misled = bucket_at(cluster, &proxy.endpoint).partition(partition.key());
     misled.incr("n", 1).await.unwrap();
     assert_eq!((misled.incr("n", 1).await.unwrap(), proxy.writes()), (2, 3));

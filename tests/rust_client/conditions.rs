@@ -1,6 +1,6 @@
 //! Transactions, conditions, expiry, `take` and temporary credentials on the command line.
 
-use crate::lossy_proxy::{Fate, LossyProxy};
+use crate::faulty_proxy::FaultyProxy;
 use crate::program::Program;
 use k2v_client::{Delegation, K2vClient, Scope};
 use serde_json::json;
@@ -120,21 +120,22 @@ fn put_and_resolve_take_a_time_of_expiry_and_the_editor_keeps_it() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_that_was_won_behind_a_repeating_proxy_is_not_reported_as_lost() {
+#[test]
+#[ignore = "needs python3"]
+fn a_lock_that_was_won_behind_a_repeating_proxy_is_not_reported_as_lost() {
     let node = shared_node();
     let program = Program::at(&node, &unique("repeated"));
-    let proxy = LossyProxy::start(node.addr, |_| Fate::LoseAnswerAndRepeat).await;
+    let proxy = FaultyProxy::start(node.addr, "repeat+");
     program.with("K2V_ENDPOINT", &proxy.endpoint).ok("set locks backup mine --if-absent");
     assert_eq!(program.ok("get locks backup").text(), "mine");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_expiring_value_is_not_moved_to_a_server_that_would_keep_it_for_ever() {
+#[test]
+#[ignore = "needs python3"]
+fn an_expiring_value_is_not_moved_to_a_server_that_would_keep_it_for_ever() {
     let node = shared_node();
     let [source, target] = ["expiring", "for-ever"].map(|what| Program::at(&node, &unique(what)));
-    let plain_k2v = |line: &str| (!line.starts_with("x-troupe-")).then(|| line.to_owned());
-    let proxy = LossyProxy::start_rewriting(node.addr, |_| Fate::Pass, plain_k2v).await;
+    let proxy = FaultyProxy::start(node.addr, "all:plain+");
     source.ok("put p s v --ttl 1h");
     let export = source.ok("export").out;
     for ran in [

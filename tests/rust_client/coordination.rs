@@ -1,13 +1,19 @@
-//! `lock`, `enqueue`, `work` and `rate-limit`.
+//! `lock`, `enqueue`, `work`, `queue` and `rate-limit`.
 
+use crate::faulty_proxy::FaultyProxy;
 use crate::program::Program;
+use serde_json::json;
 use std::io::{BufRead, BufReader, Read};
 use std::process::ChildStdout;
-use troupe_harness::Process;
+use troupe_harness::{Home, Process, shared_node, unique};
 
 /// Starts `k2v-cli` with a command whose own child holds the output, and waits until that runs.
 fn start_sleeper(program: &Program, arguments: &str) -> (Process, BufReader<ChildStdout>) {
-    let command = ["--", "sh", "-c", "(echo started; sleep 180; echo survived) & wait"];
+    start_script(program, arguments, "(echo started; sleep 180; echo survived) & wait")
+}
+
+fn start_script(program: &Program, arguments: &str, script: &str) -> (Process, BufReader<ChildStdout>) {
+    let command = ["--", "sh", "-c", script];
     let mut process = program.start(&arguments.split(' ').chain(command).collect::<Vec<_>>());
     let mut output = BufReader::new(process.child.stdout.take().unwrap());
     let mut line = String::new();
@@ -71,14 +77,65 @@ fn a_worker_extends_its_lease_and_gives_the_job_back_when_it_is_stopped() {
         if program.ok(&format!("work jobs --wait {}s -- cat", lease_s + 1)).out.is_empty() {
             return Some((program, worker));
         }
-        worker.0.terminate();
+        worker.0.signal("HUP");
         end_of(worker);
         None
     };
     let (program, worker) = [6, 24, 96].into_iter().find_map(keep).expect("the lease is extended");
-    worker.0.terminate();
-    assert_eq!(end_of(worker), Some(143));
+    worker.0.signal("HUP");
+    assert_eq!(end_of(worker), Some(129));
     assert_eq!(program.ok("work jobs --wait 0.5 -- printenv K2V_ATTEMPTS").text(), "2\n");
+}
+
+/// A command that goes on until the file `end` is in its folder, and then writes the file `done`.
+const UNTIL_THE_END: &str = "echo started; until [ -e end ]; do sleep 0.05; done; touch done";
+
+#[test]
+fn a_lock_is_held_until_the_process_group_of_its_command_is_empty() {
+    let home = Home::new();
+    let program = Program::shared("group").inside(home.path());
+    let holder = start_script(&program, "lock locks a", &format!("(trap '' TERM; {UNTIL_THE_END}) & wait"));
+    holder.0.terminate();
+    assert_eq!(program.run("lock locks a --wait 1 -- true").code, 8);
+    home.write("end", "");
+    program.ok("lock locks a -- test -e done");
+    assert_eq!(end_of(holder), Some(143));
+}
+
+#[test]
+fn sigterm_lets_the_running_job_finish_and_the_worker_takes_no_other() {
+    let home = Home::new();
+    let program = Program::shared("finishing").inside(home.path());
+    for job in ["first", "second", "later --delay 1h"] {
+        program.ok(&format!("enqueue jobs {job}"));
+    }
+    let worker = start_script(&program, "work jobs --lease 1h", UNTIL_THE_END);
+    worker.0.terminate();
+    let mut stats = program.ok("queue jobs --dead-letter dead -o json").json();
+    assert!(stats["oldest_age"].take().as_f64().unwrap() > 0.0);
+    assert_eq!(stats, json!({ "due": 1, "delayed": 1, "leased": 1, "dead": 0, "oldest_age": null }));
+    home.write("end", "");
+    assert_eq!(end_of(worker), Some(143));
+    let stats = program.ok("queue jobs").text();
+    assert!(stats.starts_with("due: 1\ndelayed: 1\nleased: 0\noldest_age: "), "{stats}");
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn a_worker_and_a_lock_outlast_an_outage_and_report_it() {
+    let node = shared_node();
+    let program = Program::at(&node, &unique("outage"));
+    program.ok("enqueue jobs one");
+    // The worker's acknowledgement fails too. Then a refusal ends it.
+    for (command, script, reports, code) in [
+        ("work jobs", "unavailable,full,full,pass,full,deny", 3, 5),
+        ("lock locks a", "unavailable,full,full", 2, 0),
+    ] {
+        let proxy = FaultyProxy::start(node.addr, script);
+        let ran = program.with("K2V_ENDPOINT", &proxy.endpoint).run(&format!("{command} -- echo ran"));
+        let reported = ran.err.matches("going on after an error").count();
+        assert_eq!((ran.text().as_str(), reported, ran.code), ("ran\n", reports, code), "{ran:?}");
+    }
 }
 
 #[test]

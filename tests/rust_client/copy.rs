@@ -1,6 +1,6 @@
 //! `copy` between buckets that are both in use.
 
-use crate::lossy_proxy::{Fate, LossyProxy};
+use crate::faulty_proxy::FaultyProxy;
 use crate::program::Program;
 use serde_json::json;
 use troupe_harness::{Home, Node, wait_until};
@@ -132,10 +132,11 @@ fn a_refused_item_is_foreseen_and_can_be_skipped() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_write_whose_answer_is_lost_is_recognised_also_after_a_kill() {
+#[test]
+#[ignore = "needs python3"]
+fn a_write_whose_answer_is_lost_is_recognised_also_after_a_kill() {
     let Buckets { source, target, node } = &Buckets::copied("", &[]);
-    let proxy = LossyProxy::start(node.addr, |_| Fate::LoseAnswer).await;
+    let proxy = FaultyProxy::start(node.addr, "lose+");
     let source = source.with("K2V_TO_ENDPOINT", &proxy.endpoint);
     source.ok("put p a old");
     let mut copy = source.start(&["copy"]);

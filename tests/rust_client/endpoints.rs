@@ -1,7 +1,9 @@
 //! Several endpoints in place of one: the client uses one that is up.
 
+use crate::faulty_proxy::fault_cases;
 use crate::program::Program;
-use k2v_client::{Bucket, Error, K2vClient, RetryPolicy};
+use k2v_client::{Bucket, ConnectionUrl, Error, K2vClient, RetryPolicy};
+use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -203,4 +205,77 @@ fn the_doctor_looks_at_each_of_them() {
     let dead = program.with("K2V_ENDPOINT", &format!("{here},http://{}", free_address()));
     let found = dead.run("doctor");
     assert_eq!(found.code, 6, "{found:?}");
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn the_command_line_has_the_listed_outcome_of_each_fault() {
+    let node = shared_node();
+    let program = &Program::at(&node, &unique("faults"));
+    program.ok("set p s v");
+    std::thread::scope(|scope| {
+        for case in fault_cases(node.addr) {
+            scope.spawn(move || {
+                let command = match case.call {
+                    "get" => "get p s".to_owned(),
+                    "incr" => format!("incr p {}", case.name),
+                    _ => format!("put --blind p {} 1", case.name),
+                };
+                let ran = program
+                    .with("K2V_ENDPOINT", &case.endpoints)
+                    .run(&format!("--request-timeout 3600 {command}"));
+                match (case.outcome.as_str(), case.call, ran.code) {
+                    ("ok", "get", 0) => assert_eq!(ran.text(), "v"),
+                    ("ok", _, 0) => assert_eq!(program.ok(&format!("get p {}", case.name)).text(), "1"),
+                    ("unknown", _, 6) => {
+                        assert!(ran.err.contains("outcome of the write is unknown"), "{ran:?}")
+                    }
+                    _ => panic!("{case:?}: {ran:?}"),
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn connection_urls_are_those_of_the_vectors() {
+    let parts = |text: &str, url: &ConnectionUrl| {
+        json!({
+            "url": text, "endpoint": url.endpoint, "keyId": url.key_id, "secret": url.secret, "bucket": url.bucket,
+            "region": url.region, "sessionToken": url.session_token,
+        })
+    };
+    for vector in serde_json::from_str::<Vec<Value>>(include_str!("../vectors/urls.json")).unwrap() {
+        let text = vector["url"].as_str().unwrap();
+        let parsed = text.parse::<ConnectionUrl>();
+        assert!(!format!("{parsed:?}").contains("hush"), "{parsed:?}");
+        match parsed {
+            Ok(url) => {
+                assert_eq!(parts(text, &url), vector);
+                assert_eq!(parts(text, &url.reveal().parse().unwrap()), vector);
+            }
+            Err(_) => assert_eq!(json!({ "url": text }), vector),
+        }
+    }
+}
+
+#[test]
+fn the_url_that_troupe_prints_replaces_the_other_variables() {
+    let node = Node::dev();
+    let url = &node.exports["K2V_URL"];
+    let foreign = Program::nowhere().with("AWS_REGION", "eu-west-1").with("AWS_SESSION_TOKEN", "foreign");
+    let program =
+        foreign.with("AWS_ACCESS_KEY_ID", "AKIA").with("K2V_ENDPOINT", "http://nowhere").with("K2V_URL", url);
+    program.ok("set p s v");
+    assert!(!program.ok("--debug doctor").printed().contains(&node.credentials.secret));
+    let ambiguous = program.with("K2V_BUCKET", "other").run("rm --all-partitions --yes");
+    assert!(ambiguous.code == 2 && ambiguous.err.contains("different buckets"), "{ambiguous:?}");
+
+    let target = Program::at(&node, "target");
+    let created = node.cli.run(&["key", "create", "app"]);
+    node.cli.run(&["bucket", "allow", "target", "--read", "--write", "--key", "app"]);
+    let new_url = created.split_once("export K2V_URL='").unwrap().1.trim().trim_end_matches('\'');
+    let new_url = new_url.replace("HOST:PORT/BUCKET", &format!("{}/target", node.addr));
+    program.with("K2V_TO_URL", &new_url).ok("copy");
+    assert_eq!(target.with("AWS_REGION", "eu-west-1").ok("get p s").text(), "v");
 }

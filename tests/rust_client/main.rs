@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
-mod lossy_proxy;
+mod faulty_proxy;
 mod program;
 
 mod arguments;

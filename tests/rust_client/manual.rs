@@ -3,7 +3,7 @@
 use crate::program::Program;
 use troupe_harness::{Home, Node};
 
-const COMMANDS: [&str; 36] = [
+const COMMANDS: [&str; 37] = [
     "set",
     "set-many",
     "get-many",
@@ -14,6 +14,7 @@ const COMMANDS: [&str; 36] = [
     "lock",
     "enqueue",
     "work",
+    "queue",
     "rate-limit",
     "get",
     "put",
@@ -72,7 +73,7 @@ fn examples(program: &Program, command: &str) -> Vec<String> {
 #[test]
 fn the_two_examples_of_each_command_work_one_after_the_other() {
     /// Ordered so that each command finds the data it needs.
-    const IN_TURN: &str = "set,set-many,get-many,incr,touch,pop,transact,lock,enqueue,work,rate-limit,\
+    const IN_TURN: &str = "set,set-many,get-many,incr,touch,pop,transact,lock,enqueue,work,queue,rate-limit,\
         put,get,ls,du,conflicts,conflicts ls,resolve,export,import,profile,profile add,profile ls,\
         profile use,doctor,copy,completions,man,insert,read,list,poll-item,poll-range,read-index,read-range,delete,\
         delete-range,rm,take";

@@ -23,9 +23,10 @@ Exit codes:
 
 Where the server is:
   Options win over a profile that is named (--profile or K2V_PROFILE); that wins
-  over the environment (K2V_ENDPOINT, AWS_REGION, AWS_ACCESS_KEY_ID,
-  AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, K2V_BUCKET); that wins over the
-  default profile.
+  over the environment (K2V_URL, or else K2V_ENDPOINT, AWS_REGION,
+  AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, K2V_BUCKET);
+  that wins over the default profile.
+  K2V_URL is k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET, or k2vs://… for TLS.
   `k2v-cli profile` keeps profiles, in ~/.config/k2v/config.toml.
   `k2v-cli doctor` says what is used, and whether it works.
   TRACEPARENT, if set, is sent with each request for the server's log.";
@@ -66,6 +67,8 @@ pub(crate) enum Command {
     Enqueue(interactive::queue::Enqueue),
     #[cfg(unix)]
     Work(interactive::queue::Work),
+    #[cfg(unix)]
+    Queue(interactive::queue::Stats),
     RateLimit(interactive::rate_limit::RateLimit),
     Put(interactive::write::Put),
     Rm(interactive::rm::Rm),

@@ -177,7 +177,7 @@ impl Failure {
 }
 
 /// An error with its causes, as one sentence.
-struct Sentence<'a>(&'a Error);
+pub(crate) struct Sentence<'a>(pub(crate) &'a Error);
 
 impl fmt::Display for Sentence<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -270,7 +270,8 @@ pub(crate) enum CallKind {
     Write,
 }
 
-const CHECK_ENDPOINT: &str = "Check the endpoint (--endpoint or K2V_ENDPOINT), and that the server runs.";
+const CHECK_ENDPOINT: &str =
+    "Check the endpoint (--endpoint, K2V_URL or K2V_ENDPOINT), and that the server runs.";
 
 const SHORTEN_KEYS: &str = "Shorten the keys: the server's limits are in its manual.";
 
@@ -309,7 +310,7 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
             "Set this machine's clock (a time service such as NTP does it), then try again."
         }
         (Error::WrongRegion(_), _) => {
-            "Give the region of the server's configuration (`s3_region`, by default `garage`) with --region or AWS_REGION."
+            "Give the region of the server's configuration (`s3_region`, by default `garage`) with --region."
         }
         (Error::Conflict(_), _) => {
             "`k2v-cli conflicts ls PK` shows such items, `k2v-cli resolve PK SK` merges the values of one."

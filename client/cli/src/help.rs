@@ -9,7 +9,10 @@ use clap::{Arg, ArgAction, Command};
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Items", &["get", "set", "rm", "pop", "incr", "touch", "ls", "du", "watch"]),
     ("Several items in one step", &["get-many", "set-many", "take", "transact"]),
-    ("Coordination", if cfg!(unix) { &["lock", "enqueue", "work", "rate-limit"] } else { &["rate-limit"] }),
+    (
+        "Coordination",
+        if cfg!(unix) { &["lock", "enqueue", "work", "queue", "rate-limit"] } else { &["rate-limit"] },
+    ),
     ("Concurrent values", &["put", "conflicts", "resolve"]),
     ("Whole buckets", &["export", "import", "copy"]),
     ("This program and its server", &["doctor", "profile", "completions", "man", "help"]),
@@ -30,7 +33,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// Two examples for each command. A test runs them one after the other.
-const EXAMPLES: [(&str, [&str; 2]); 40] = [
+const EXAMPLES: [(&str, [&str; 2]); 41] = [
     (
         "set",
         ["k2v-cli set carts ann '2 apples'", "k2v-cli set photos ann --file ann.jpg --if-absent --ttl 7d"],
@@ -66,6 +69,7 @@ const EXAMPLES: [(&str, [&str; 2]); 40] = [
             "k2v-cli work mail --wait 1s --max-attempts 5 --dead-letter failed -- cat",
         ],
     ),
+    ("queue", ["k2v-cli queue mail", "k2v-cli queue mail --dead-letter failed -o json"]),
     (
         "rate-limit",
         [

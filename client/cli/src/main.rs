@@ -82,6 +82,8 @@ async fn run(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Enqueue(enqueue) => enqueue.run(session).await,
         #[cfg(unix)]
         Command::Work(work) => work.run(session).await,
+        #[cfg(unix)]
+        Command::Queue(stats) => stats.run(session).await,
         Command::RateLimit(limit) => limit.run(session).await,
         Command::Put(put) => put.run(session).await,
         Command::Rm(rm) => rm.run(session).await,

@@ -71,7 +71,9 @@ impl Session {
 fn refuse_empty_variables(resolved: &Connection) -> Result<(), Failure> {
     let endpoint = Some(resolved.endpoint.origin);
     let bucket = resolved.bucket.as_ref().map(|bucket| bucket.origin);
-    for (name, origin) in [(NAMES.profile, endpoint), (NAMES.endpoint, endpoint), (NAMES.bucket, bucket)] {
+    for (name, origin) in
+        [(NAMES.profile, endpoint), (NAMES.url, endpoint), (NAMES.endpoint, endpoint), (NAMES.bucket, bucket)]
+    {
         if connection::is_empty(name) && origin == Some(Origin::DefaultProfile) {
             let message = format!("{name} is empty: give it a value, or unset it to use the default profile");
             return Err(Failure::Settings(message));

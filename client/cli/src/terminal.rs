@@ -1,6 +1,6 @@
 //! Messages, progress bars and prompts. All go to the standard error, so that results stay clean.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Sentence};
 use crate::output::{stderr_width, text, wrap};
 use futures_util::TryStreamExt;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
@@ -42,6 +42,11 @@ impl Terminal {
         if !self.is_quiet {
             self.print_line(text);
         }
+    }
+
+    /// Prints the errors that a waiting command outlasts.
+    pub(crate) fn interruptions(self) -> impl Fn(&Error) + Send + Sync + 'static {
+        move |error| self.remark(&format!("going on after an error: {}", Sentence(error)))
     }
 
     /// Prints why the command failed, and the next step.

@@ -1,12 +1,12 @@
 //! The servers of a client: one, or several nodes of one cluster.
 
 use crate::error::{Error, InvalidArgument};
-use crate::limits::{self, ENDPOINT_PAUSE_BASE, ENDPOINT_PAUSE_MAX};
+use crate::limits::{self, SURVEY_PAUSE_BASE, SURVEY_PAUSE_MAX};
 use crate::setting::cleaned;
 use http::uri::Scheme;
 use http::{HeaderValue, Uri};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The endpoints in order of preference, with their health. Clones of a client share this state.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl EndpointPool {
 
     /// Chooses the endpoint for an attempt, whose outcome is then reported.
     pub(crate) fn choose(&self) -> ChosenEndpoint<'_> {
-        let index = self.health().choose(Instant::now());
+        let index = self.health().choose();
         self.at(index)
     }
 
@@ -57,14 +57,22 @@ impl EndpointPool {
         ChosenEndpoint { endpoint: &self.all[index], index, since: Instant::now() }
     }
 
-    /// All endpoints, the healthy ones first.
-    pub(crate) fn healthy_first(&self) -> Vec<usize> {
-        self.health().healthy_first()
+    /// All endpoints: `first`, the preferred one, the other healthy ones, and the rest.
+    pub(crate) fn probing_order(&self, first: Option<usize>) -> Vec<usize> {
+        let health = self.health();
+        let mut indices: Vec<_> = (0..self.all.len()).collect();
+        indices
+            .sort_by_key(|&index| (Some(index) != first, !health.is_healthy(index), index != health.nearest));
+        indices
     }
 
-    /// An endpoint that is down and due for a probe.
-    pub(crate) fn due_probe(&self) -> Option<usize> {
-        self.health().due_probe(Instant::now())
+    /// All endpoints in the order of the list, if it is time to seek the nearest.
+    pub(crate) fn due_survey(&self) -> Option<Vec<usize>> {
+        self.health().is_survey_due(Instant::now()).then(|| (0..self.all.len()).collect())
+    }
+
+    pub(crate) fn set_nearest(&self, index: usize) {
+        self.health().set_nearest(index);
     }
 
     /// Whether the preferred endpoint has responded recently enough to receive a write.
@@ -91,10 +99,9 @@ impl EndpointPool {
     /// Records a failure that is attributable to the endpoint.
     pub(crate) fn failed(&self, chosen: &ChosenEndpoint<'_>, error: &Error) {
         let mut health = self.health();
-        let now = Instant::now();
         match error {
-            Error::Timeout { .. } => health.timed_out(chosen.index, chosen.since, now),
-            _ => health.failed(chosen.index, now),
+            Error::Timeout { .. } => health.timed_out(chosen.index, chosen.since),
+            _ => health.failed(chosen.index),
         }
     }
 
@@ -165,105 +172,81 @@ impl Endpoint {
 
 // Endpoint selection: a core without a clock, driven by `endpoint_pool.rs` and `client/probe.rs`.
 //
-// ```text
-//            failed: for a pause                 the pause is over
-//  healthy ───────────────────────▶ down ───────────────────────────▶ probing
-//     ▲                              ▲                                │   │
-//     │                              └── failed: for twice the pause ─┘   │
-//     └──────────────────────────────────────── answered ─────────────────┘
-// ```
-//
-// Calls go to the first healthy endpoint, so the nearest one should be listed first. An endpoint that is down gets no
-// calls while another one is healthy. A *probe*, one at a time, checks whether it is back.
+// Calls go to the nearest endpoint if it is healthy, and otherwise to the first healthy one. An endpoint that has failed is
+// down until it responds, or until the next *survey* has found the nearest one that does.
 
 /// The health of each endpoint, in list order.
 #[derive(Debug)]
 struct Health {
     endpoints: Vec<EndpointHealth>,
     attempts: u64,
+    /// The winner of the last survey.
+    nearest: usize,
+    /// The surveys since the last failure. The pause between them doubles.
+    surveys: u32,
+    surveyed_at: Option<Instant>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct EndpointHealth {
-    state: HealthState,
+    is_down: bool,
     /// The number of the last attempt that it was chosen for.
     last_attempt: u64,
     last_answer: Option<Instant>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HealthState {
-    Healthy,
-    /// Avoided until the given time, after this many consecutive failures.
-    Down {
-        failures: u32,
-        until: Instant,
-    },
-    /// A probe is in progress. If it reports nothing by the given time, another one may start.
-    Probing {
-        failures: u32,
-        until: Instant,
-    },
-}
-
 impl Health {
     /// All `count` endpoints count as healthy until they fail.
     fn new(count: usize) -> Self {
-        let unknown = EndpointHealth { state: HealthState::Healthy, last_attempt: 0, last_answer: None };
-        Self { endpoints: vec![unknown; count], attempts: 0 }
+        let endpoints = vec![EndpointHealth::default(); count];
+        Self { endpoints, attempts: 0, nearest: 0, surveys: 0, surveyed_at: None }
     }
 
     /// The endpoint for a call.
-    fn choose(&mut self, now: Instant) -> usize {
+    fn choose(&mut self) -> usize {
         let chosen = self.preferred();
         self.attempts += 1;
-        let endpoint = &mut self.endpoints[chosen];
-        endpoint.last_attempt = self.attempts;
-        endpoint.state = endpoint.state.probing(now).unwrap_or(endpoint.state);
+        self.endpoints[chosen].last_attempt = self.attempts;
         chosen
     }
 
-    /// The first healthy endpoint, or else the least recently used one.
+    /// The others may be back too. They get no calls while the nearest one responds.
+    fn set_nearest(&mut self, index: usize) {
+        self.nearest = index;
+        self.endpoints.iter_mut().for_each(|endpoint| endpoint.is_down = false);
+    }
+
+    /// The first survey is due a pause after the first call, so a short-lived client makes none.
+    fn is_survey_due(&mut self, now: Instant) -> bool {
+        let pause = (SURVEY_PAUSE_BASE * (1 << self.surveys.min(20))).min(SURVEY_PAUSE_MAX);
+        let is_due = *self.surveyed_at.get_or_insert(now) + pause <= now;
+        if is_due {
+            self.surveys = self.surveys.saturating_add(1);
+            self.surveyed_at = Some(now);
+        }
+        is_due
+    }
+
+    /// The nearest or the first healthy endpoint, or else the least recently used one.
     fn preferred(&self) -> usize {
-        let healthy = self.endpoints.iter().position(|endpoint| endpoint.state == HealthState::Healthy);
+        let healthy =
+            [self.nearest].into_iter().chain(0..self.endpoints.len()).find(|&index| self.is_healthy(index));
         let other = || (0..self.endpoints.len()).min_by_key(|&index| self.endpoints[index].last_attempt);
         healthy.or_else(other).unwrap_or(0)
     }
 
-    /// All endpoints, the healthy ones first.
-    fn healthy_first(&self) -> Vec<usize> {
-        let mut indices: Vec<_> = (0..self.endpoints.len()).collect();
-        indices.sort_by_key(|&index| !self.is_healthy(index));
-        indices
-    }
-
     fn is_healthy(&self, index: usize) -> bool {
-        self.endpoints[index].state == HealthState::Healthy
+        !self.endpoints[index].is_down
     }
 
     /// Whether any endpoint is not known to be down.
     fn is_any_healthy(&self) -> bool {
-        self.endpoints.iter().any(|endpoint| endpoint.state == HealthState::Healthy)
+        self.endpoints.iter().any(|endpoint| !endpoint.is_down)
     }
 
     /// When something last arrived from the endpoint.
     fn last_answer(&self, index: usize) -> Option<Instant> {
         self.endpoints[index].last_answer
-    }
-
-    /// An endpoint that is down and due for a probe. The caller must report the outcome. `None` while no endpoint is
-    /// healthy, because the calls themselves then serve as probes.
-    fn due_probe(&mut self, now: Instant) -> Option<usize> {
-        if !self.is_any_healthy() {
-            return None;
-        }
-        self.endpoints.iter_mut().position(|endpoint| match endpoint.state.probing(now) {
-            None => false,
-            Some(probing) => {
-                endpoint.state = probing;
-                true
-            }
-        })
     }
 
     /// Records that bytes arrived from the endpoint. The response may still be a 503.
@@ -274,46 +257,25 @@ impl Health {
     /// Records that the endpoint responded, with success or a refusal.
     fn answered(&mut self, index: usize, now: Instant) {
         self.record_activity(index, now);
-        self.endpoints[index].state = HealthState::Healthy;
+        self.endpoints[index].is_down = false;
     }
 
     /// Records the timeout of a call that was sent at `since`. If the endpoint has responded to other calls since then,
     /// only this call is slow and the endpoint stays healthy.
-    fn timed_out(&mut self, index: usize, since: Instant, now: Instant) {
+    fn timed_out(&mut self, index: usize, since: Instant) {
         if self.last_answer(index).is_none_or(|answer| answer < since) {
-            self.failed(index, now);
+            self.failed(index);
         }
     }
 
-    /// Records that the endpoint was unreachable, did not respond or could not serve. Concurrent calls that fail count
-    /// as one failure.
-    fn failed(&mut self, index: usize, now: Instant) {
-        let state = &mut self.endpoints[index].state;
-        let failures = match *state {
-            HealthState::Healthy => 1,
-            HealthState::Probing { failures, .. } => failures.saturating_add(1),
-            HealthState::Down { .. } => return,
-        };
-        *state = HealthState::Down { failures, until: now + pause(failures) };
-    }
-}
-
-impl HealthState {
-    /// The state during a probe, if one is due.
-    fn probing(self, now: Instant) -> Option<Self> {
-        match self {
-            Self::Down { failures, until } | Self::Probing { failures, until } if until <= now => {
-                Some(Self::Probing { failures, until: now + pause(failures) })
-            }
-            Self::Healthy | Self::Down { .. } | Self::Probing { .. } => None,
+    /// Records that the endpoint was unreachable, did not respond or could not serve. If calls went to it, surveys
+    /// become frequent again.
+    fn failed(&mut self, index: usize) {
+        if index == self.nearest {
+            self.surveys = 0;
         }
+        self.endpoints[index].is_down = true;
     }
-}
-
-/// How long an endpoint is avoided after this many consecutive failures.
-fn pause(failures: u32) -> Duration {
-    let doublings = failures.saturating_sub(1).min(20);
-    ENDPOINT_PAUSE_BASE.saturating_mul(1 << doublings).min(ENDPOINT_PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -366,126 +328,47 @@ mod tests {
         }
     }
 
-    /// Endpoints with a manual clock.
-    struct Fixture {
-        health: Health,
-        now: Instant,
-    }
-
-    impl Fixture {
-        fn of(count: usize) -> Self {
-            Self { health: Health::new(count), now: Instant::now() }
-        }
-
-        fn choose(&mut self) -> usize {
-            self.health.choose(self.now)
-        }
-
-        fn due_probe(&mut self) -> Option<usize> {
-            self.health.due_probe(self.now)
-        }
-
-        fn answer(&mut self, index: usize) {
-            self.health.answered(index, self.now);
-        }
-
-        fn fail(&mut self, index: usize) {
-            self.health.failed(index, self.now);
-        }
-
-        fn pass(&mut self, time: Duration) {
-            self.now += time;
-        }
+    #[test]
+    fn the_nearest_endpoint_is_asked_and_else_the_first_healthy_one() {
+        let mut health = Health::new(3);
+        health.failed(0);
+        assert_eq!((health.choose(), health.choose()), (1, 1));
+        health.set_nearest(2);
+        assert_eq!(health.choose(), 2);
+        health.failed(2);
+        assert_eq!(health.choose(), 0);
     }
 
     #[test]
-    fn the_first_healthy_endpoint_is_asked() {
-        let mut fixture = Fixture::of(3);
-        assert_eq!(fixture.choose(), 0);
-        fixture.fail(0);
-        assert_eq!((fixture.choose(), fixture.choose()), (1, 1));
-        fixture.fail(1);
-        assert_eq!(fixture.choose(), 2);
-        assert_eq!(fixture.health.healthy_first(), [2, 0, 1]);
-        assert!(fixture.health.is_any_healthy());
-        fixture.fail(2);
-        assert!(!fixture.health.is_any_healthy());
-    }
-
-    #[test]
-    fn a_failed_endpoint_gets_one_probe_after_its_pause_and_no_call_before_it_responds() {
-        let mut fixture = Fixture::of(2);
-        fixture.fail(0);
-        assert_eq!(fixture.due_probe(), None);
-        fixture.pass(ENDPOINT_PAUSE_BASE);
-        assert_eq!((fixture.due_probe(), fixture.due_probe()), (Some(0), None));
-        assert_eq!(fixture.choose(), 1);
-        fixture.answer(0);
-        assert_eq!(fixture.choose(), 0);
-        assert_eq!((fixture.health.last_answer(0), fixture.health.last_answer(1)), (Some(fixture.now), None));
-    }
-
-    #[test]
-    fn an_endpoint_that_stays_down_is_probed_less_often() {
-        let mut fixture = Fixture::of(2);
-        fixture.fail(0);
-        let mut pauses = Vec::new();
-        for _ in 0..7 {
-            let since = fixture.now;
-            while fixture.due_probe().is_none() {
-                fixture.pass(ENDPOINT_PAUSE_BASE);
-            }
-            fixture.fail(0);
-            pauses.push((fixture.now - since).as_secs());
-        }
-        assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
-    }
-
-    #[test]
-    fn calls_that_fail_together_are_one_failure() {
-        let mut fixture = Fixture::of(2);
-        for _ in 0..10 {
-            fixture.fail(0);
-        }
-        fixture.pass(ENDPOINT_PAUSE_BASE);
-        assert_eq!(fixture.due_probe(), Some(0));
+    fn surveys_become_rarer_until_the_nearest_endpoint_fails() {
+        let mut health = Health::new(2);
+        let start = Instant::now();
+        let is_due = |second: &u32| {
+            health.failed(usize::from(*second != 100));
+            health.is_survey_due(start + SURVEY_PAUSE_BASE * *second)
+        };
+        assert_eq!(Vec::from_iter((0..105).filter(is_due)), [1, 3, 7, 15, 31, 61, 91, 100, 102]);
     }
 
     #[test]
     fn one_slow_call_does_not_mark_a_responsive_endpoint_as_down() {
-        let mut fixture = Fixture::of(2);
-        let since = fixture.now;
-        fixture.pass(Duration::from_secs(30));
-        fixture.answer(0);
-        fixture.health.timed_out(0, since, fixture.now);
-        assert_eq!(fixture.choose(), 0);
-        fixture.pass(Duration::from_secs(1));
-        fixture.health.timed_out(0, fixture.now, fixture.now);
-        assert_eq!(fixture.choose(), 1);
-    }
-
-    #[test]
-    fn a_dropped_probe_allows_the_next_one() {
-        let mut fixture = Fixture::of(2);
-        fixture.fail(0);
-        for _ in 0..2 {
-            fixture.pass(ENDPOINT_PAUSE_BASE);
-            assert_eq!(fixture.due_probe(), Some(0));
-        }
+        let mut health = Health::new(2);
+        let [sent, answered, later] = [0, 1, 2].map(|seconds| Instant::now() + SURVEY_PAUSE_BASE * seconds);
+        health.answered(0, answered);
+        health.timed_out(0, sent);
+        assert_eq!(health.choose(), 0);
+        health.timed_out(0, later);
+        assert_eq!(health.choose(), 1);
     }
 
     #[test]
     fn if_all_are_down_calls_try_them_in_turn() {
-        let mut fixture = Fixture::of(3);
-        for index in 0..3 {
-            assert_eq!(fixture.choose(), index);
-            fixture.fail(index);
+        let mut health = Health::new(3);
+        for index in [0, 1, 2, 0, 1, 2, 0] {
+            assert_eq!(health.choose(), index);
+            health.failed(index);
         }
-        let chosen: Vec<_> = (0..6).map(|_| fixture.choose()).collect();
-        assert_eq!(chosen, [0, 1, 2, 0, 1, 2]);
-        fixture.pass(ENDPOINT_PAUSE_MAX);
-        assert_eq!(fixture.due_probe(), None);
-        fixture.answer(2);
-        assert_eq!(fixture.choose(), 2);
+        health.answered(2, Instant::now());
+        assert_eq!(health.choose(), 2);
     }
 }

@@ -1,13 +1,4 @@
 //! Creates clients from the environment variables that `troupe dev` prints and `k2v-cli` reads.
-//!
-//! | variable | |
-//! |---|---|
-//! | `K2V_ENDPOINT` | the server, such as `http://localhost:3902`, or several nodes of one cluster with commas between them |
-//! | `AWS_REGION` | the region in the server's configuration; `garage` if it is not set |
-//! | `AWS_ACCESS_KEY_ID` | the id of the access key |
-//! | `AWS_SECRET_ACCESS_KEY` | its secret |
-//! | `AWS_SESSION_TOKEN` | the session token, if the credentials are temporary |
-//! | `K2V_BUCKET` | the bucket, for [`Bucket::from_env`] |
 
 use std::env::{self, VarError};
 
@@ -16,14 +7,15 @@ use crate::client::ClientBuilder;
 use crate::client::K2vClient;
 use crate::error::{Error, InvalidArgument};
 use crate::setting::cleaned;
+use crate::url::ConnectionUrl;
 
 /// Reads one variable, as [`env::var`] does.
 type Read<'a> = &'a dyn Fn(&str) -> Result<String, VarError>;
 
 impl K2vClient {
-    /// A client for the server and the access key that the environment names: `K2V_ENDPOINT` (one URL, or several nodes of one
-    /// cluster with commas between them), `AWS_REGION` (`garage` if it is not set), `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. `troupe dev` prints them.
-    /// Temporary credentials also have `AWS_SESSION_TOKEN`.
+    /// A client for the [URL](ConnectionUrl) in `K2V_URL`. Without that, it reads `K2V_ENDPOINT` (URLs with commas between
+    /// them), `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and optionally `AWS_REGION` and `AWS_SESSION_TOKEN`.
+    /// `troupe dev` prints them.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), k2v_client::Error> {
@@ -46,31 +38,57 @@ impl ClientBuilder {
     /// # Errors
     /// [`Error::InvalidArgument`] if one of the variables is not set or not UTF-8.
     pub fn from_env() -> Result<Self, Error> {
-        Self::from_variables(&|name| env::var(name))
+        Ok(Self::from_url(&settings(&|name| env::var(name))?))
     }
 
-    fn from_variables(read: Read<'_>) -> Result<Self, Error> {
-        let endpoint = required(read, "K2V_ENDPOINT", "the server, such as http://localhost:3902")?;
-        let region = optional(read, "AWS_REGION")?;
-        let key = required(read, "AWS_ACCESS_KEY_ID", "the id of the access key")?;
-        let secret = required(read, "AWS_SECRET_ACCESS_KEY", "the secret of the access key")?;
-        let builder = Self::new(region.as_deref().unwrap_or("garage"), &endpoint, &key, &secret);
-        Ok(match optional(read, "AWS_SESSION_TOKEN")? {
-            Some(token) => builder.session_token(&token),
+    /// A builder for the servers and the access key of a URL. It [adopts the server's region](Self::adopt_region).
+    #[must_use]
+    pub fn from_url(url: &ConnectionUrl) -> Self {
+        let builder = Self::new(&url.region, &url.endpoint, &url.key_id, &url.secret).adopt_region();
+        match &url.session_token {
+            Some(token) => builder.session_token(token),
             None => builder,
-        })
+        }
     }
 }
 
 impl Bucket {
-    /// The bucket that `K2V_BUCKET` names, at the server of [`K2vClient::from_env`].
+    /// The bucket that `K2V_URL` names, or else `K2V_BUCKET`, at the server of [`K2vClient::from_env`].
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if one of the variables is not set or not UTF-8, or as [`K2vClient::new`].
     pub fn from_env() -> Result<Self, Error> {
-        let bucket = required(&|name| env::var(name), "K2V_BUCKET", "the name of the bucket")?;
-        Ok(K2vClient::from_env()?.bucket(bucket))
+        let url = settings(&|name| env::var(name))?;
+        let named = || required(&|name| env::var(name), "K2V_BUCKET", "the name of the bucket");
+        Ok(ClientBuilder::from_url(&url).build()?.bucket(url.bucket.map_or_else(named, Ok)?))
     }
+
+    /// The bucket of a [connection URL](ConnectionUrl). Nothing is sent yet.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the URL is malformed or names no bucket, or as [`K2vClient::new`].
+    pub fn from_url(url: &str) -> Result<Self, Error> {
+        let url = url.parse()?;
+        Ok(ClientBuilder::from_url(&url).build()?.bucket(url.bucket.ok_or(InvalidArgument::EmptyBucket)?))
+    }
+}
+
+fn settings(read: Read<'_>) -> Result<ConnectionUrl, InvalidArgument> {
+    if let Some(url) = optional(read, "K2V_URL")? {
+        return url.parse();
+    }
+    Ok(ConnectionUrl {
+        endpoint: required(
+            read,
+            "K2V_ENDPOINT",
+            "the server, such as http://localhost:3902, or set K2V_URL",
+        )?,
+        region: optional(read, "AWS_REGION")?.unwrap_or_else(|| "garage".to_owned()),
+        key_id: required(read, "AWS_ACCESS_KEY_ID", "the id of the access key")?,
+        secret: required(read, "AWS_SECRET_ACCESS_KEY", "the secret of the access key")?,
+        session_token: optional(read, "AWS_SESSION_TOKEN")?,
+        bucket: None,
+    })
 }
 
 fn required(read: Read<'_>, name: &'static str, meaning: &'static str) -> Result<String, InvalidArgument> {
@@ -98,11 +116,11 @@ mod tests {
     ];
 
     fn built(variables: &[(&str, &str)]) -> Result<K2vClient, Error> {
-        ClientBuilder::from_variables(&|name| {
+        let url = settings(&|name| {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned()).ok_or(VarError::NotPresent)
-        })?
-        .build()
+        })?;
+        ClientBuilder::from_url(&url).build()
     }
 
     /// The credential of a signed request: key, day, region, service.
@@ -119,6 +137,8 @@ mod tests {
         assert!(scope(&client).starts_with("GK1/") && scope(&client).contains("/elsewhere/k2v/"));
         let without_region: Vec<_> = COMPLETE.into_iter().filter(|(name, _)| *name != "AWS_REGION").collect();
         assert!(scope(&built(&without_region).unwrap()).contains("/garage/k2v/"));
+        let with_url = scope(&built(&[&COMPLETE[..], &[("K2V_URL", "k2v://GK2:s@h")]].concat()).unwrap());
+        assert!(with_url.starts_with("GK2/") && with_url.contains("/garage/k2v/"));
     }
 
     #[test]

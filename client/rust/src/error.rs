@@ -322,6 +322,8 @@ pub struct RemoteError {
     pub is_unapplied: bool,
     /// The server's time in Unix seconds, if it refused the request because the clocks are too far apart.
     pub server_time: Option<u64>,
+    /// The server's region; empty if the response had none.
+    pub region: String,
     /// The header `x-amz-request-id`, by which the servers' logs name the request.
     pub request_id: Option<String>,
     /// The header `Retry-After`.
@@ -484,6 +486,12 @@ pub enum InvalidArgument {
     /// The endpoint has a path, a query or user information.
     #[error("the endpoint must be scheme, host and port only: a signature covers the path")]
     EndpointPath,
+    /// The connection URL is malformed. It is not shown, because it holds the secret.
+    #[error(
+        "K2V_URL must look like k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION, with k2vs for TLS: \
+         percent-encode @ / ? # and % within a part"
+    )]
+    ConnectionUrl,
     /// An environment variable that a client is made from is not set, or empty.
     #[error("the environment variable {name} is not set: give it {meaning}")]
     MissingVariable {

@@ -104,7 +104,7 @@
 //! fails with [`Error::SlowDown`]. [`Error::request_id`] and [`ClientBuilder::traceparent`] find a call in the servers'
 //! logs.
 //!
-//! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the first healthy one, and
+//! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the nearest healthy one, and
 //! calls that may be retried fail over to the next one at once.
 //!
 //! Every attempt has a timeout, and every response a size limit ([`limits`]). [`ClientBuilder`] changes both.
@@ -132,6 +132,7 @@ pub mod limits;
 mod lock;
 mod nonce;
 mod op;
+mod outage;
 mod pages;
 mod partition;
 mod poll;
@@ -149,6 +150,7 @@ mod token;
 mod trace;
 mod transact;
 mod update;
+mod url;
 mod watch;
 mod write;
 
@@ -169,7 +171,7 @@ pub use op::{Condition, Op, OpResult, Taken};
 pub use pages::{Items, Partitions};
 pub use partition::Partition;
 pub use poll::{Changes, PollRange};
-pub use queue::{Job, Queue};
+pub use queue::{Job, Queue, QueueStats};
 pub use range::{KeyRange, Page};
 pub use rate_limit::{Hit, ItemLimits, RateLimit};
 pub use retry::{RepeatWrites, RetryPolicy};
@@ -179,6 +181,7 @@ pub use session_store::TroupeStore;
 pub use token::{CausalityToken, ETag, SeenMarker};
 pub use transact::Write;
 pub use update::{LastBy, Resolve, Resolver, Union, Update, to_json};
+pub use url::ConnectionUrl;
 pub use watch::Watch;
 pub use write::{Insert, Written};
 

@@ -77,15 +77,17 @@ pub const POLL_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// new client waits this long if the first endpoint is silent.
 pub const TRIAL_HEAD_START: Duration = Duration::from_millis(250);
 
-/// The timeout of a probe (a trial read) of an endpoint that was down.
+/// The head start when the nearest endpoint is sought. A smaller difference between round trips is noise.
+pub const NEARER_BY: Duration = Duration::from_millis(10);
+
+/// The timeout of a survey, which seeks the nearest endpoint.
 pub const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a failed endpoint is avoided, if there are others: about the restart time of a node. The pause doubles
-/// after each further failure.
-pub const ENDPOINT_PAUSE_BASE: Duration = Duration::from_secs(1);
+/// The first pause between surveys, also after a failure: about the restart time of a node. It doubles each time.
+pub const SURVEY_PAUSE_BASE: Duration = Duration::from_secs(1);
 
-/// The longest pause for a failed endpoint, so a repaired node is used again within half a minute.
-pub const ENDPOINT_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The longest pause between surveys, so a repaired node is used again within half a minute.
+pub const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The largest response that is read into memory. A longer one fails with
 /// [`Error::ResponseTooLarge`](crate::Error::ResponseTooLarge), and page streams then request smaller pages.

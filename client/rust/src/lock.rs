@@ -1,5 +1,6 @@
 //! A lock with a lease and a fencing number.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -10,8 +11,8 @@ use crate::expiry::Expiry;
 use crate::limits;
 use crate::nonce::nonce;
 use crate::op::{Op, OpResult};
+use crate::outage::Reporter;
 use crate::partition::Partition;
-use crate::throttle::Throttle;
 use crate::token::ETag;
 use crate::transact::written;
 
@@ -35,12 +36,18 @@ pub struct Lock {
     partition: Partition,
     name: String,
     lease: Duration,
+    reporter: Reporter,
 }
 
 impl Lock {
     /// The lock under the sort key `name`, with a lease of 30 seconds. Nothing is sent yet.
     pub fn new(partition: &Partition, name: impl Into<String>) -> Self {
-        Self { partition: partition.clone(), name: name.into(), lease: limits::LEASE }
+        Self {
+            partition: partition.clone(),
+            name: name.into(),
+            lease: limits::LEASE,
+            reporter: Reporter::default(),
+        }
     }
 
     /// How long the lock is held without a renewal. Choose several times the duration of a slow request.
@@ -48,7 +55,12 @@ impl Lock {
         Self { lease, ..self }
     }
 
-    /// Waits for the lock. If the future is dropped, the lock may stay taken for one lease.
+    /// Calls `report` with each error that a wait outlasts, instead of logging a warning.
+    pub fn on_interruption(self, report: impl Fn(&Error) + Send + Sync + 'static) -> Self {
+        Self { reporter: Reporter(Arc::new(report)), ..self }
+    }
+
+    /// Waits for the lock, also through an outage. If the future is dropped, the lock may stay taken for one lease.
     pub async fn acquire(&self) -> Result<HeldLock, Error> {
         loop {
             if let Some(held) = self.try_acquire(Duration::MAX).await? {
@@ -62,8 +74,11 @@ impl Lock {
         if self.lease.is_zero() {
             return Err(InvalidArgument::ZeroDuration { name: "lease" }.into());
         }
+        self.reporter.outlast(wait, |wait| self.claim(wait)).await
+    }
+
+    async fn claim(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
         let started = Instant::now();
-        let mut throttle = Throttle::within(wait);
         loop {
             let claim = Op::set(&self.name, nonce()).if_absent().expiry(Expiry::In(self.lease));
             let since = Instant::now();
@@ -86,10 +101,7 @@ impl Lock {
                         return Err(error);
                     }
                 }
-                Err(error) => {
-                    throttle.wait_out(error, started.elapsed()).await?;
-                    continue;
-                }
+                Err(error) => return Err(error),
             }
             if started.elapsed() >= wait {
                 return Ok(None);
@@ -130,7 +142,7 @@ impl HeldLock {
 
     /// Begins the lease again. False if the lock is lost.
     pub async fn renew(&mut self) -> Result<bool, Error> {
-        let Lock { partition, name, lease } = &self.lock;
+        let Lock { partition, name, lease, .. } = &self.lock;
         let since = Instant::now();
         let touch = partition.write(Op::touch(name, Expiry::In(*lease)), written);
         // A 429 that outlasts the lease is returned, so that the holder learns why it loses the lock.

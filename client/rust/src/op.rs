@@ -96,6 +96,11 @@ impl Op {
         self.with("delay", Seconds::from(delay))
     }
 
+    /// A requeued job stays leased for this long.
+    pub(crate) fn lease(self, lease: Duration) -> Self {
+        self.with("lease", Seconds::from(lease))
+    }
+
     /// When the value expires. An addition applies it only if it creates the item.
     pub fn expiry(mut self, expiry: Expiry) -> Self {
         self.0.retain(|field, _| field != "ttl" && field != "expires");

@@ -5,14 +5,18 @@ use crate::item::{IntoData, Value};
 use crate::limits;
 use crate::nonce::nonce;
 use crate::op::{Op, WirePage};
+use crate::outage::Reporter;
 use crate::partition::Partition;
 use crate::range::KeyRange;
+use crate::seconds::Seconds;
 use bytes::Bytes;
 use futures_util::stream;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use serde::Deserialize;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::{Instant, timeout};
 
 /// The jobs of a partition, in the order in which they become due.
 ///
@@ -37,12 +41,18 @@ pub struct Queue {
     partition: Partition,
     lease: Duration,
     dead_letter: Option<(u32, Partition)>,
+    reporter: Reporter,
 }
 
 impl Queue {
     /// The queue of a partition, with a lease of 30 seconds. Nothing is sent yet.
     pub fn new(partition: &Partition) -> Self {
-        Self { partition: partition.clone(), lease: limits::LEASE, dead_letter: None }
+        Self {
+            partition: partition.clone(),
+            lease: limits::LEASE,
+            dead_letter: None,
+            reporter: Reporter::default(),
+        }
     }
 
     /// How long a worker has for a job, unless it [extends](Job::extend) that.
@@ -54,6 +64,11 @@ impl Queue {
     /// during the move may leave it there twice.
     pub fn dead_letter(self, max_attempts: u32, partition: &Partition) -> Self {
         Self { dead_letter: Some((max_attempts, partition.clone())), ..self }
+    }
+
+    /// Calls `report` with each error that a wait or a [kept](Job::keep) job outlasts, instead of logging a warning.
+    pub fn on_interruption(self, report: impl Fn(&Error) + Send + Sync + 'static) -> Self {
+        Self { reporter: Reporter(Arc::new(report)), ..self }
     }
 
     /// Adds a job, and returns its random name.
@@ -68,8 +83,8 @@ impl Queue {
         Ok(name)
     }
 
-    /// Leases up to `limit` jobs (at most 1,000). Returns none if no job becomes due within `wait`.
-    /// Each job that is taken spends an attempt, also if the worker never gets to it.
+    /// Leases up to `limit` jobs (at most 1,000). Returns none if no job becomes due within `wait`, which outlasts an
+    /// outage. Each job spends an attempt, so one that was taken before, or has only one attempt, comes alone.
     pub async fn take(&self, wait: Duration, limit: u64) -> Result<Vec<Job>, Error> {
         self.take_reporting(wait, limit, drop).await
     }
@@ -79,34 +94,62 @@ impl Queue {
         &self,
         wait: Duration,
         limit: u64,
-        mut on_moved: impl FnMut(String),
+        on_moved: impl Fn(String),
     ) -> Result<Vec<Job>, Error> {
         self.check()?;
+        let range = KeyRange::all().limit(if matches!(self.dead_letter, Some((1, _))) {
+            limit.min(1)
+        } else {
+            limit
+        });
+        self.reporter.outlast(wait, |wait| self.take_live(&range, wait, &on_moved)).await
+    }
+
+    /// The jobs, without end. Each is taken only when it is asked for, and is [kept](Job::keep). An outage is no error.
+    /// To stop at a signal after the running job, use `StreamExt::take_until`.
+    pub fn jobs(&self) -> BoxStream<'_, Result<Job, Error>> {
+        let takes = stream::repeat(()).then(|()| self.take(Duration::MAX, 1));
+        takes.map_ok(|jobs| stream::iter(jobs).map(Ok)).try_flatten().map_ok(Job::keep).boxed()
+    }
+
+    /// Counts the jobs, with one request for each thousand. A job that moves meanwhile may count twice, or not at all.
+    pub async fn stats(&self) -> Result<QueueStats, Error> {
+        let mut stats = count(&self.partition).await?;
+        if let Some((_, target)) = &self.dead_letter {
+            let dead = count(target).await?;
+            stats.dead = dead.due + dead.delayed + dead.leased;
+        }
+        Ok(stats)
+    }
+
+    async fn take_live(
+        &self,
+        range: &KeyRange,
+        wait: Duration,
+        on_moved: &impl Fn(String),
+    ) -> Result<Vec<Job>, Error> {
         let started = Instant::now();
-        let range = KeyRange::all().limit(limit);
         // The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
         let mut stuck: Option<(String, Error)> = None;
         loop {
             let wait = if stuck.is_some() { Duration::ZERO } else { wait.saturating_sub(started.elapsed()) };
-            let taken =
-                self.partition.send_take(&range, Some(self.lease), wait, |body| self.parse(body)).await?;
-            let is_at_end = taken.is_empty()
-                || stuck.as_ref().is_some_and(|(name, _)| taken.iter().any(|job| job.name == *name));
-            let (live, failure) = self.move_dead_letters(taken, &mut on_moved).await;
-            if !live.is_empty() {
-                return Ok(live);
-            }
-            stuck = stuck.or(failure);
-            if is_at_end {
-                return stuck.map_or(Ok(live), |(_, error)| Err(error));
+            let jobs =
+                self.partition.send_take(range, Some(self.lease), wait, |body| self.parse(body)).await?;
+            let Some(job) =
+                jobs.first().filter(|job| stuck.as_ref().is_none_or(|(name, _)| job.name != *name))
+            else {
+                return stuck.map_or(Ok(jobs), |(_, error)| Err(error));
+            };
+            let Some((_, target)) =
+                self.dead_letter.as_ref().filter(|(max_attempts, _)| job.attempts > *max_attempts)
+            else {
+                return Ok(jobs);
+            };
+            match job.move_to(target, &job.key().await).await {
+                Ok(()) => on_moved(job.name.clone()),
+                Err(error) => stuck = stuck.or(Some((job.name.clone(), error))),
             }
         }
-    }
-
-    /// The jobs, without end. Each is taken only when it is asked for. The stream goes on after an error.
-    pub fn jobs(&self) -> BoxStream<'_, Result<Job, Error>> {
-        let takes = stream::repeat(()).then(|()| self.take(Duration::MAX, 1));
-        takes.map_ok(|jobs| stream::iter(jobs).map(Ok)).try_flatten().boxed()
     }
 
     fn check(&self) -> Result<(), InvalidArgument> {
@@ -122,30 +165,59 @@ impl Queue {
         }
     }
 
-    /// Returns the other jobs, and the name and the error of the job at which the moving stopped.
-    async fn move_dead_letters(
-        &self,
-        jobs: Vec<Job>,
-        on_moved: &mut impl FnMut(String),
-    ) -> (Vec<Job>, Option<(String, Error)>) {
-        let Some((max_attempts, target)) = &self.dead_letter else { return (jobs, None) };
-        let (live, dead): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.attempts <= *max_attempts);
-        for job in dead {
-            if let Err(error) = job.move_to(target).await {
-                return (live, Some((job.name, error)));
-            }
-            on_moved(job.name);
-        }
-        (live, None)
-    }
-
     fn parse(&self, body: &[u8]) -> Result<Vec<Job>, InvalidResponse> {
         let job = |WireJob { sk, name, attempts, v }| {
             let value = v.iter().find_map(Value::data).ok_or(InvalidResponse::NoValues)?.clone();
-            Ok(Job { value, name, attempts, key: sk, queue: self.clone() })
+            let lease = JobLease {
+                partition: self.partition.clone(),
+                key: sk,
+                length: self.lease,
+                since: Instant::now(),
+            };
+            Ok(Job {
+                value,
+                name,
+                attempts,
+                lease: Arc::new(Mutex::new(lease)),
+                keeper: None,
+                queue: self.clone(),
+            })
         };
         serde_json::from_slice::<WirePage<WireJob>>(body)?.items.into_iter().map(job).collect()
     }
+}
+
+/// The jobs of a [`Queue`], by their states.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueueStats {
+    /// Jobs that wait for a worker.
+    pub due: u64,
+    /// Jobs that were put or retried with a delay, and are not yet due.
+    pub delayed: u64,
+    /// Jobs that a worker has.
+    pub leased: u64,
+    /// Jobs in the [dead letters](Queue::dead_letter); 0 if the queue has none.
+    pub dead: u64,
+    /// How long the oldest due job has been due; zero if none is.
+    pub oldest_age: Duration,
+}
+
+async fn count(partition: &Partition) -> Result<QueueStats, Error> {
+    let mut stats = QueueStats::default();
+    let mut keys = partition.keys(KeyRange::all().prefix("~job/"));
+    while let Some(key) = keys.try_next().await? {
+        let [_, due, _, attempts, _] = key.splitn(5, '/').collect::<Vec<_>>()[..] else { continue };
+        let Ok(due) = due.parse().map(Duration::from_millis) else { continue };
+        match Seconds::from(partition.bucket.client.node_time()).duration().checked_sub(due) {
+            Some(age) => {
+                stats.due += 1;
+                stats.oldest_age = stats.oldest_age.max(age);
+            }
+            None if attempts.ends_with('L') => stats.leased += 1,
+            None => stats.delayed += 1,
+        }
+    }
+    Ok(stats)
 }
 
 /// A leased job. Its calls return false if the lease has ended and another worker has taken the job.
@@ -157,16 +229,27 @@ pub struct Job {
     pub name: String,
     /// How often the job was taken: 1 at first.
     pub attempts: u32,
-    key: String,
+    /// Locked during a request, because each changes the key that the next one needs.
+    lease: Arc<Mutex<JobLease>>,
+    /// Dropping it ends the renewals.
+    keeper: Option<oneshot::Sender<()>>,
     queue: Queue,
 }
 
 impl Job {
-    /// The present sort key. With `Op::delete(job.key()).if_exists()`, a transaction on the queue's partition
-    /// acknowledges the job and stores its result, exactly once.
+    /// The present sort key. With `Op::delete(key).if_exists()`, a transaction on the queue's partition acknowledges the
+    /// job and stores its result, exactly once. A renewal changes the key: [`extend`](Self::extend) a kept job first.
+    pub async fn key(&self) -> String {
+        self.lease.lock().await.key.clone()
+    }
+
+    /// Renews the lease in a task, whenever a third of it has passed, until the job is dropped. In an outage, `ack` and
+    /// `retry` then [report](Queue::on_interruption) their error and return false.
     #[must_use]
-    pub fn key(&self) -> &str {
-        &self.key
+    pub fn keep(self) -> Self {
+        let (keeper, done) = oneshot::channel();
+        tokio::spawn(renew_until(done, Arc::clone(&self.lease), self.queue.clone()));
+        Self { keeper: Some(keeper), ..self }
     }
 
     /// Whether the job goes to the [dead letters](Queue::dead_letter) unless this attempt succeeds.
@@ -177,35 +260,89 @@ impl Job {
 
     /// Deletes the job, because it is done.
     pub async fn ack(self) -> Result<bool, Error> {
-        self.queue.partition.delete(self.key).await
+        let lease = self.lease.lock().await;
+        self.excused(self.queue.partition.delete(&lease.key).await)
     }
 
     /// Gives the job back. It is due again after `delay`. After its last attempt it moves to the dead letters at once.
-    pub async fn retry(mut self, delay: Duration) -> Result<bool, Error> {
-        let Some((_, target)) = self.queue.dead_letter.clone().filter(|_| self.is_last_attempt()) else {
-            return self.extend(delay).await;
+    pub async fn retry(self, delay: Duration) -> Result<bool, Error> {
+        let mut lease = self.lease.lock().await;
+        let outcome = match self.queue.dead_letter.as_ref().filter(|_| self.is_last_attempt()) {
+            // The new key is dropped, so that a late renewal does not lease the job again.
+            None => lease.requeue(|op| op.delay(delay)).await.map(|key| key.is_some()),
+            // The extension shows that no other worker has moved the job, and keeps them from it.
+            Some((_, target)) => match lease.extend(self.queue.lease).await {
+                Ok(true) => self.move_to(target, &lease.key).await.map(|()| true),
+                outcome => outcome,
+            },
         };
-        // The extension shows that no other worker has moved the job, and keeps them from it.
-        let is_held = self.extend(self.queue.lease).await?;
-        if is_held {
-            self.move_to(&target).await?;
-        }
-        Ok(is_held)
+        self.excused(outcome)
     }
 
     /// Keeps the job for `lease` from now on.
-    pub async fn extend(&mut self, lease: Duration) -> Result<bool, Error> {
-        let requeue =
-            self.queue.partition.write(Op::requeue(&self.key).delay(lease), |result| Ok(result.sort_key));
-        let Some(key) = requeue.unless_refused().await? else { return Ok(false) };
-        self.key = key;
-        Ok(true)
+    pub async fn extend(&self, lease: Duration) -> Result<bool, Error> {
+        self.lease.lock().await.extend(lease).await
+    }
+
+    fn excused(&self, outcome: Result<bool, Error>) -> Result<bool, Error> {
+        match outcome {
+            Err(error) if self.keeper.is_some() => self.queue.reporter.excuse(error).map(|()| false),
+            outcome => outcome,
+        }
     }
 
     /// In this order, a crash doubles the job instead of losing it.
-    async fn move_to(&self, target: &Partition) -> Result<(), Error> {
+    async fn move_to(&self, target: &Partition, key: &str) -> Result<(), Error> {
         target.transact(&[Op::enqueue(&self.name, &self.value)]).await?;
-        self.queue.partition.delete(&self.key).await.map(drop)
+        self.queue.partition.delete(key).await.map(drop)
+    }
+}
+
+#[derive(Debug)]
+struct JobLease {
+    partition: Partition,
+    key: String,
+    length: Duration,
+    since: Instant,
+}
+
+impl JobLease {
+    async fn extend(&mut self, length: Duration) -> Result<bool, Error> {
+        let since = Instant::now();
+        let Some(key) = self.requeue(|op| op.lease(length)).await? else { return Ok(false) };
+        self.key = key;
+        self.length = length;
+        self.since = since;
+        Ok(true)
+    }
+
+    /// The job's new key, unless the job is gone.
+    async fn requeue(&self, timed: impl FnOnce(Op) -> Op) -> Result<Option<String>, Error> {
+        self.partition
+            .write(timed(Op::requeue(&self.key)), |result| Ok(result.sort_key))
+            .unless_refused()
+            .await
+    }
+
+    fn until_renewal(&self) -> Duration {
+        (self.length / 3).saturating_sub(self.since.elapsed())
+    }
+}
+
+async fn renew_until(mut done: oneshot::Receiver<()>, lease: Arc<Mutex<JobLease>>, queue: Queue) {
+    let mut pause = lease.lock().await.until_renewal();
+    while timeout(pause.min(queue.lease / 3), &mut done).await.is_err() {
+        let mut lease = lease.lock().await;
+        let is_due = lease.until_renewal().is_zero();
+        let outcome = if is_due { lease.extend(queue.lease).await } else { Ok(true) };
+        pause = match outcome {
+            Ok(true) => lease.until_renewal(),
+            Ok(false) => return,
+            Err(error) => {
+                queue.reporter.0(&error);
+                queue.lease / 10
+            }
+        };
     }
 }
 

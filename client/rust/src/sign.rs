@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest, Sha256};
 use std::fmt;
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -32,6 +33,8 @@ pub(crate) struct ToSign<'a> {
 /// An access key and the region it signs for.
 pub(crate) struct Signer {
     region: String,
+    /// The server's region, once that has refused `region`. `None` if the refusal is an error.
+    pub(crate) adopted_region: Option<OnceLock<String>>,
     key_id: String,
     secret: String,
     pub(crate) session_token: Option<String>,
@@ -41,6 +44,7 @@ impl Signer {
     pub(crate) fn new(region: &str, key_id: &str, secret: &str) -> Self {
         Self {
             region: region.to_owned(),
+            adopted_region: None,
             key_id: key_id.to_owned(),
             secret: secret.to_owned(),
             session_token: None,
@@ -116,6 +120,10 @@ impl Signer {
         Ok(format!("{query}&X-Amz-Signature={signature}"))
     }
 
+    fn region(&self) -> &str {
+        self.adopted_region.as_ref().and_then(OnceLock::get).unwrap_or(&self.region)
+    }
+
     pub(crate) fn key_id(&self) -> &str {
         &self.key_id
     }
@@ -149,13 +157,13 @@ impl Signer {
     }
 
     fn scope(&self, date_time: &str) -> String {
-        format!("{}/{}/{SERVICE}/aws4_request", &date_time[..8], self.region)
+        format!("{}/{}/{SERVICE}/aws4_request", &date_time[..8], self.region())
     }
 
     fn signing_key(&self, date: &str) -> [u8; 32] {
         let secret = format!("AWS4{}", self.secret);
         let date_key = hmac(secret.as_bytes(), date.as_bytes());
-        let region_key = hmac(&date_key, self.region.as_bytes());
+        let region_key = hmac(&date_key, self.region().as_bytes());
         let service_key = hmac(&region_key, SERVICE.as_bytes());
         hmac(&service_key, b"aws4_request")
     }

@@ -9,7 +9,8 @@ mod profile;
 use crate::failure::Failure;
 use crate::manual::profile_names;
 use clap::Args;
-use k2v_client::{K2vClient, RepeatWrites, RetryPolicy, limits};
+use k2v_client::{ConnectionUrl, K2vClient, RepeatWrites, RetryPolicy, limits};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -66,6 +67,7 @@ pub(crate) struct Connection {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Names {
     pub(crate) profile: &'static str,
+    pub(crate) url: &'static str,
     pub(crate) endpoint: &'static str,
     pub(crate) region: &'static str,
     pub(crate) key_id: &'static str,
@@ -77,6 +79,7 @@ pub(crate) struct Names {
 /// The variables that every command reads.
 pub(crate) const NAMES: Names = Names {
     profile: "K2V_PROFILE",
+    url: "K2V_URL",
     endpoint: "K2V_ENDPOINT",
     region: "AWS_REGION",
     key_id: "AWS_ACCESS_KEY_ID",
@@ -95,6 +98,26 @@ pub(crate) fn is_empty(name: &str) -> bool {
     std::env::var_os(name).is_some() && environment(name).is_none()
 }
 
+/// `env`, with the parts of the connection URL in place of the variables that it replaces.
+pub(crate) fn with_url(
+    names: Names,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<impl Fn(&str) -> Option<String>, Failure> {
+    let mut parts = BTreeMap::new();
+    if let Some(url) = env(names.url) {
+        let url = url.parse::<ConnectionUrl>().map_err(|error| Failure::Settings(error.to_string()))?;
+        parts.extend([
+            (names.endpoint, Some(url.endpoint)),
+            (names.region, Some(url.region)),
+            (names.key_id, Some(url.key_id)),
+            (names.secret, Some(url.secret)),
+            (names.session_token, url.session_token),
+            (names.bucket, url.bucket.or_else(|| env(names.bucket))),
+        ]);
+    }
+    Ok(move |name: &str| parts.get(name).cloned().unwrap_or_else(|| env(name)))
+}
+
 /// Resolves the settings. `remark` is called with warnings.
 pub(crate) fn resolve(
     options: &ConnectionOptions,
@@ -103,6 +126,15 @@ pub(crate) fn resolve(
     remark: &mut dyn FnMut(String),
 ) -> Result<Connection, Failure> {
     let (named, default) = profiles(options, names, env, remark)?;
+    let meant_bucket = env(names.bucket).filter(|_| options.bucket.is_none() && named.bucket.is_none());
+    let env = with_url(names, env)?;
+    // In `K2V_BUCKET=other k2v-cli rm …`, the URL's bucket was not meant.
+    if meant_bucket.is_some() && meant_bucket != env(names.bucket) {
+        let Names { url, bucket, .. } = names;
+        return Err(Failure::Settings(format!(
+            "{url} and {bucket} name different buckets: unset one of them"
+        )));
+    }
     let named_secret = named.secret().map_err(|error| Failure::Settings(error.to_string()))?;
     let default_secret = default.secret().map_err(|error| Failure::Settings(error.to_string()))?;
     let timeout = options.request_timeout.or(named.request_timeout).or(default.request_timeout);
@@ -227,6 +259,10 @@ impl Connection {
         .user_agent(concat!("k2v-cli/", env!("CARGO_PKG_VERSION")))
         .traceparent(|| environment("TRACEPARENT"))
         .retry(retry);
+        // `AWS_REGION` may be meant for another service.
+        if self.region.origin == Origin::Environment {
+            builder = builder.adopt_region();
+        }
         if let Some(token) = &self.session_token {
             builder = builder.session_token(token.reveal());
         }
@@ -254,7 +290,7 @@ pub(crate) struct ConnectionOptions {
     /// Use this profile of ~/.config/k2v/config.toml [env: K2V_PROFILE]
     #[arg(long, global = true, value_name = "NAME", add = profile_names())]
     pub(crate) profile: Option<String>,
-    /// The server, such as http://localhost:3902, or a comma-separated list of nodes of one cluster, of which the first
+    /// The server, such as http://localhost:3902, or a comma-separated list of nodes of one cluster, of which the nearest
     /// healthy one is used; -e before the command [env: K2V_ENDPOINT]
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) endpoint: Option<String>,

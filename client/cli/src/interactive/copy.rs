@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 /// Copy a bucket to another one, of the same or another server
 ///
-/// The source is given as usual (options, profile, environment). The target is given by --to-… options, a profile, or
-/// the variables K2V_TO_ENDPOINT, K2V_TO_REGION, K2V_TO_ACCESS_KEY_ID, K2V_TO_SECRET_ACCESS_KEY, K2V_TO_SESSION_TOKEN
-/// and K2V_TO_BUCKET; omitted settings are those of the source. Concurrent values, tombstones and times of expiry are
-/// kept.
+/// The source is given as usual (options, profile, environment). The target is given by --to-… options, a profile,
+/// K2V_TO_URL, or the variables K2V_TO_ENDPOINT, K2V_TO_REGION, K2V_TO_ACCESS_KEY_ID, K2V_TO_SECRET_ACCESS_KEY,
+/// K2V_TO_SESSION_TOKEN and K2V_TO_BUCKET; omitted settings are those of the source. Concurrent values, tombstones and
+/// times of expiry are kept.
 ///
 /// A copy can be repeated, also in the other direction. It brings the source's writes and deletes, and keeps those of the
 /// target. To tell them apart it needs the records of the earlier copies, in the folder of --state. At the end both
@@ -52,6 +52,7 @@ pub(crate) struct Copy {
 
 const NAMES: Names = Names {
     profile: "K2V_TO_PROFILE",
+    url: "K2V_TO_URL",
     endpoint: "K2V_TO_ENDPOINT",
     region: "K2V_TO_REGION",
     key_id: "K2V_TO_ACCESS_KEY_ID",
@@ -108,6 +109,7 @@ impl Copy {
         // An empty variable counts as unset, but must not make the source's server or bucket name the target.
         for (option, name) in [
             (&self.to_profile, NAMES.profile),
+            (&self.to_endpoint, NAMES.url),
             (&self.to_endpoint, NAMES.endpoint),
             (&self.to_bucket, NAMES.bucket),
         ] {
@@ -118,11 +120,12 @@ impl Copy {
         let or_source = |value: &Option<String>, name: &str, source: &Setting<String>| {
             value.clone().or_else(|| connection::environment(name)).or_else(|| Some(source.value.clone()))
         };
-        let has_profile = self.to_profile.is_some() || connection::environment(NAMES.profile).is_some();
+        let has_profile = self.to_profile.is_some()
+            || [NAMES.profile, NAMES.url].into_iter().any(|name| connection::environment(name).is_some());
         let shares_secret =
             !has_profile && self.to_secret.is_none() && connection::environment(NAMES.secret).is_none();
         let own = |value: &Option<String>| value.clone();
-        // With a target profile, only the bucket name falls back to the source, further below.
+        // With a target profile or URL, only the bucket name falls back to the source, further below.
         let options = if has_profile {
             ConnectionOptions {
                 profile: own(&self.to_profile),
@@ -151,6 +154,9 @@ impl Copy {
         })?;
         if shares_secret {
             target.session_token.clone_from(&source.session_token);
+        }
+        if target.region.value == source.region.value {
+            target.region.origin = source.region.origin;
         }
         target.bucket = target.bucket.or_else(|| source.bucket.clone());
         target.request_timeout = target.request_timeout.or(source.request_timeout);

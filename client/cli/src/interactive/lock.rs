@@ -11,9 +11,10 @@ use std::time::Duration;
 
 /// Run a command while holding a lock
 ///
-/// The lease is renewed while the command runs, and signals are passed on to it. The exit code is the command's. If the
-/// lock is lost, the command is killed, and the exit code is 1. Its children are killed too, unless the standard input
-/// is a terminal.
+/// The lease is renewed while the command runs, and signals are passed on to it. The lock is released when the command
+/// and the processes that it has left in its process group have ended. The exit code is the command's. If the lock is
+/// lost, the command is killed, and the exit code is 1. Its children are killed too, unless the standard input is a
+/// terminal.
 ///
 /// If k2v-cli is paused or gets SIGKILL, the command outlasts the lease. K2V_FENCE holds a number that grows with each
 /// holder, by which others can refuse it then.
@@ -38,6 +39,7 @@ impl Lock {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let lock =
             k2v_client::Lock::new(&session.bucket()?.partition(&self.pk), &self.name).lease(self.lease);
+        let lock = lock.on_interruption(session.terminal.interruptions());
         let held = lock.try_acquire(self.wait.unwrap_or(Duration::MAX)).await.map_err(Failure::write)?;
         let held =
             held.ok_or_else(|| Failure::Refused(format!("another client holds {}", key(&self.name))))?;

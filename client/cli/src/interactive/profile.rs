@@ -128,7 +128,7 @@ impl Add {
 
     fn profile(&self, session: &Session) -> Result<Profile, Failure> {
         let options = session.globals.options.or_short(&session.globals.short);
-        let env = connection::environment;
+        let env = connection::with_url(NAMES, &connection::environment)?;
         let missing = |what: &str, option: &str, variable: &str| {
             Failure::Settings(format!("{what} is not known: give {option}, or set {variable}"))
         };

@@ -1,19 +1,17 @@
-//! `enqueue` and `work`: the two ends of a job queue.
+//! `enqueue` and `work`, the two ends of a job queue, and `queue`, which counts its jobs.
 
 use super::supervisor::Supervisor;
 use super::{ValueSource, parse_delay, parse_duration, parse_positive};
 use crate::failure::Failure;
-use crate::output::key;
+use crate::output::{Format, key};
 use crate::session::Session;
-use crate::terminal::Terminal;
 use clap::Args;
-use k2v_client::{Error, Job, Queue};
+use k2v_client::{Job, Queue, Seconds};
+use serde_json::json;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::time::Duration;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 /// Add a job to a queue
 ///
@@ -36,13 +34,49 @@ impl Enqueue {
     }
 }
 
+/// Count the jobs of a queue
+///
+/// It prints how many are due, delayed, leased and dead, and for how many seconds the oldest has been due.
+#[derive(Debug, Args)]
+pub(crate) struct Stats {
+    /// The partition key of the queue
+    pk: String,
+    /// The queue of its dead letters; without it, they are not counted
+    #[arg(long, value_name = "PK")]
+    dead_letter: Option<String>,
+}
+
+impl Stats {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        let bucket = session.bucket()?;
+        let mut queue = Queue::new(&bucket.partition(self.pk));
+        if let Some(pk) = &self.dead_letter {
+            queue = queue.dead_letter(1, &bucket.partition(pk));
+        }
+        let stats = queue.stats().await?;
+        let fields = [
+            ("due", json!(stats.due)),
+            ("delayed", json!(stats.delayed)),
+            ("leased", json!(stats.leased)),
+            ("dead", json!(self.dead_letter.map(|_| stats.dead))),
+            ("oldest_age", json!(Seconds::from(stats.oldest_age))),
+        ];
+        if session.out.format().is_some_and(Format::is_json) {
+            return session.out.json_line(&serde_json::Value::from_iter(fields));
+        }
+        let mut known = fields.iter().filter(|(_, value)| !value.is_null());
+        known.try_for_each(|(name, value)| session.out.line(&format!("{name}: {value}")))
+    }
+}
+
 /// Run a command for each job of a queue
 ///
 /// The command reads the job from its standard input, and finds K2V_JOB (its name) and K2V_ATTEMPTS in the environment.
 /// The lease is extended while it runs. If it succeeds, the job is deleted, and otherwise tried again. So no job is
 /// lost, and one may run twice.
 ///
-/// A signal is passed on to the command, and ends the worker after it. The worker also ends if the cluster stays away.
+/// A signal ends the worker after the command. The first SIGTERM lets the command finish, and other signals are passed
+/// on to it. The worker outlasts an outage of the cluster.
 #[derive(Debug, Args)]
 pub(crate) struct Work {
     /// The partition key of the queue
@@ -70,12 +104,14 @@ pub(crate) struct Work {
 impl Work {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
-        let mut queue = Queue::new(&bucket.partition(&self.pk)).lease(self.lease);
+        let terminal = session.terminal;
+        let mut queue = Queue::new(&bucket.partition(&self.pk))
+            .lease(self.lease)
+            .on_interruption(terminal.interruptions());
         if let (Some(max_attempts), Some(pk)) = (self.max_attempts, &self.dead_letter) {
             queue = queue.dead_letter(max_attempts, &bucket.partition(pk));
         }
-        let mut supervisor = Supervisor::new()?;
-        let terminal = session.terminal;
+        let mut supervisor = Supervisor::new()?.letting_finish();
         let wait = self.wait.unwrap_or(Duration::MAX);
         let report_move = |name: String| {
             terminal.remark(&format!("job {} has no attempt left: moved to the dead letters", key(&name)));
@@ -86,19 +122,17 @@ impl Work {
                 code = supervisor.interrupted() => return Err(Failure::Command(code)),
                 jobs = queue.take_reporting(wait, 1, report_move) => jobs.map_err(Failure::write)?,
             };
-            let Some(mut job) = jobs.pop() else { return Ok(()) };
+            let Some(job) = jobs.pop().map(Job::keep) else { return Ok(()) };
             let name = job.name.clone();
             let is_last_attempt = job.is_last_attempt();
-            let code = self.run_job(&mut supervisor, &mut job, terminal).await?;
+            let code = self.run_job(&mut supervisor, &job).await?;
             let settled = if code == 0 {
                 job.ack().await
             } else {
                 terminal.remark(&format!("job {} failed with exit code {code}", key(&name)));
                 job.retry(self.retry_after).await
             };
-            if let Err(error @ Error::SlowDown(_)) = &settled {
-                terminal.remark(&format!("job {} will run again: {error}", key(&name)));
-            } else if !settled.map_err(Failure::write)? {
+            if !settled.map_err(Failure::write)? {
                 terminal.remark(&format!("the lease of job {} has ended: it may run again", key(&name)));
             } else if code != 0 && is_last_attempt {
                 report_move(name);
@@ -107,36 +141,12 @@ impl Work {
     }
 
     /// Returns the exit code of the command.
-    async fn run_job(
-        &self,
-        supervisor: &mut Supervisor,
-        job: &mut Job,
-        terminal: Terminal,
-    ) -> Result<u8, Failure> {
+    async fn run_job(&self, supervisor: &mut Supervisor, job: &Job) -> Result<u8, Failure> {
         let input = input_file(&job.value).map_err(Failure::io("write the job to a temporary file"))?;
         // An environment variable cannot hold a zero byte.
         let variables =
             [("K2V_JOB", job.name.replace('\0', "\u{fffd}")), ("K2V_ATTEMPTS", job.attempts.to_string())];
-        let (running, mut ended) = oneshot::channel::<()>();
-        let command = async {
-            let _running = running;
-            supervisor.run(&self.command, &variables, Some(input)).await
-        };
-        // The end of the command does not interrupt an extension, because that changes the job's key.
-        let extensions = async {
-            while timeout(self.lease / 3, &mut ended).await.is_err() {
-                match job.extend(self.lease).await {
-                    Ok(true) => {}
-                    Ok(false) => break,
-                    Err(error) => {
-                        let name = key(&job.name);
-                        let reason = Failure::write(error);
-                        terminal.remark(&format!("cannot extend the lease of job {name}: {reason}"));
-                    }
-                }
-            }
-        };
-        tokio::join!(command, extensions).0
+        supervisor.run(&self.command, &variables, Some(input)).await
     }
 }
 

@@ -11,8 +11,8 @@ use crate::setting::cleaned;
 use crate::sign::Signer;
 use crate::trace::TraceSource;
 use http::HeaderValue;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The options of a [`K2vClient`]. [`K2vClient::builder`] creates a builder.
@@ -107,9 +107,9 @@ impl ClientBuilder {
     /// # }
     /// ```
     ///
-    /// Calls go to the first healthy endpoint. An endpoint that is unreachable, stops responding or returns 503 is
-    /// avoided for a second. Then a small background read probes whether it is back, with pauses that grow to half a
-    /// minute. A failed call fails over to the next endpoint without a pause, under the same [`RetryPolicy`]: this
+    /// Calls go to the first endpoint, until background reads find a nearer one. Their pauses grow from a second to half a
+    /// minute. An endpoint that is unreachable, stops responding or returns 503 is avoided until such a read finds it
+    /// back. A failed call fails over to the next endpoint without a pause, under the same [`RetryPolicy`]: this
     /// applies to reads, to requests that were certainly not sent, and to the writes that the policy retries.
     ///
     /// A read or a write with a request id fails over if its endpoint is silent for a second while another one
@@ -128,6 +128,13 @@ impl ClientBuilder {
     #[must_use]
     pub fn session_token(mut self, token: &str) -> Self {
         self.signer.session_token = Some(cleaned(token).to_owned());
+        self
+    }
+
+    /// If a server refuses the region and names its own, the client signs for that one from then on.
+    #[must_use]
+    pub fn adopt_region(mut self) -> Self {
+        self.signer.adopted_region = Some(OnceLock::new());
         self
     }
 

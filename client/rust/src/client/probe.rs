@@ -6,7 +6,7 @@
 //!
 //! * before a plain write, if its endpoint has not responded for a second;
 //! * when another call has waited for a second, or a poll for ten, and nothing else arrived from its endpoint either;
-//! * when the pause of an endpoint that is down is over. No call waits for this probe.
+//! * in a *survey*, which finds the nearest endpoint, at growing intervals. No call waits for it.
 //!
 //! A client runs one probe at a time, and concurrent calls share its result. Slow links and busy servers do no harm: an
 //! endpoint counts as silent only if another one that was probed later responds first.
@@ -33,7 +33,7 @@ impl K2vClient {
             return self.answering_endpoint(call).await;
         }
         if self.inner.endpoints.are_several() {
-            self.probe_one_that_is_down(call);
+            self.survey(call);
         }
         Ok(self.inner.endpoints.choose())
     }
@@ -42,7 +42,7 @@ impl K2vClient {
     pub(crate) async fn answering_endpoint(&self, call: &Call) -> Result<ChosenEndpoint<'_>, Error> {
         let endpoints = &self.inner.endpoints;
         if endpoints.are_several() {
-            self.probe_one_that_is_down(call);
+            self.survey(call);
             if !endpoints.is_answering() {
                 let after = self.inner.request_timeout;
                 let found = timeout(after, self.find_answering(call)).await;
@@ -55,13 +55,13 @@ impl K2vClient {
     /// Returns when the endpoint of a waiting read or poll is silent while another one responds.
     pub(crate) async fn until_silent(&self, chosen: ChosenEndpoint<'_>, call: &Call) {
         let endpoints = &self.inner.endpoints;
-        let head_start = match (call.held, endpoints.last_answer(chosen.index)) {
-            (Some(_), _) => limits::POLL_SILENCE_MAX,
-            (None, Some(_)) => limits::SILENCE_MAX,
-            (None, None) => limits::TRIAL_HEAD_START,
-        };
         let mut since = chosen.since;
         loop {
+            let head_start = match (call.held, endpoints.last_answer(chosen.index)) {
+                (_, None) => limits::TRIAL_HEAD_START,
+                (Some(_), Some(_)) => limits::POLL_SILENCE_MAX,
+                (None, Some(_)) => limits::SILENCE_MAX,
+            };
             sleep(head_start.saturating_sub(since.elapsed())).await;
             let _guard = endpoints.probe.lock().await;
             if let Some(answer) = endpoints.last_answer(chosen.index).filter(|answer| *answer > since) {
@@ -70,7 +70,7 @@ impl K2vClient {
             }
             if !endpoints.is_down_while_another_is_healthy(&chosen) {
                 // If no endpoint responds, the call keeps waiting at its endpoint.
-                let _ = self.probe_in_order(call).await;
+                let _ = self.probe_in_order(Some(chosen.index), call).await;
             }
             if endpoints.is_down_while_another_is_healthy(&chosen) {
                 return;
@@ -85,52 +85,55 @@ impl K2vClient {
         if self.inner.endpoints.is_answering() {
             return Ok(());
         }
-        self.probe_in_order(call).await
+        self.probe_in_order(None, call).await
     }
 
-    /// Probes the endpoints with staggered starts until one responds. Those that were probed earlier and are still
-    /// silent are marked as down.
-    async fn probe_in_order(&self, call: &Call) -> Result<(), Error> {
+    /// Probes the endpoints until one responds. Those that were probed earlier and are still silent are marked as down.
+    async fn probe_in_order(&self, first: Option<usize>, call: &Call) -> Result<(), Error> {
         let endpoints = &self.inner.endpoints;
-        let request = call.probe();
-        let mut others = endpoints.healthy_first().into_iter();
+        let (_, silent) =
+            self.race(endpoints.probing_order(first), limits::TRIAL_HEAD_START, &call.probe()).await?;
+        for other in silent {
+            endpoints.failed(&other, &Error::Timeout { after: other.since.elapsed() });
+        }
+        Ok(())
+    }
+
+    /// Probes endpoints with staggered starts. Returns the first that responds, and those that are still silent.
+    async fn race(
+        &self,
+        order: Vec<usize>,
+        head_start: Duration,
+        request: &Call,
+    ) -> Result<(usize, Vec<ChosenEndpoint<'_>>), Error> {
+        let mut others = order.into_iter();
         let mut asked = FuturesUnordered::new();
         let mut silent = Vec::new();
-        let mut failure = None;
         loop {
             if let Some(index) = others.next() {
-                let chosen = endpoints.at(index);
+                let chosen = self.inner.endpoints.at(index);
                 silent.push(chosen);
-                asked.push(self.probe_endpoint(chosen, &request));
+                asked.push(self.probe_endpoint(chosen, request));
             }
-            let head_start = if others.len() > 0 { limits::TRIAL_HEAD_START } else { Duration::MAX };
-            match timeout(head_start, asked.next()).await {
-                Err(_) => {}
-                Ok(Some((answering, Ok(())))) => {
-                    for other in silent.iter().filter(|other| other.index != answering) {
-                        endpoints.failed(other, &Error::Timeout { after: other.since.elapsed() });
-                    }
-                    return Ok(());
-                }
-                Ok(Some((failed, Err(error)))) => {
-                    silent.retain(|other| other.index != failed);
-                    failure = Some(error);
-                }
-                Ok(None) => return failure.map_or(Ok(()), Err),
+            let patience = if others.len() > 0 { head_start } else { Duration::MAX };
+            let Ok(Some((index, outcome))) = timeout(patience, asked.next()).await else { continue };
+            silent.retain(|other| other.index != index);
+            let is_last = silent.is_empty() && others.len() == 0;
+            if outcome.is_ok() || is_last {
+                return outcome.map(|()| (index, silent));
             }
         }
     }
 
-    /// Probes an endpoint that is down in the background, if its pause is over.
-    fn probe_one_that_is_down(&self, call: &Call) {
-        let Some(index) = self.inner.endpoints.due_probe() else { return };
+    /// Seeks the nearest endpoint in the background, if that is due.
+    fn survey(&self, call: &Call) {
+        let Some(order) = self.inner.endpoints.due_survey() else { return };
         let client = self.clone();
         let request = call.probe();
         tokio::spawn(async move {
-            let after = limits::TRIAL_TIMEOUT;
-            let chosen = client.inner.endpoints.at(index);
-            if timeout(after, client.probe_endpoint(chosen, &request)).await.is_err() {
-                client.inner.endpoints.failed(&chosen, &Error::Timeout { after });
+            let race = client.race(order, limits::NEARER_BY, &request);
+            if let Ok(Ok((nearest, _))) = timeout(limits::TRIAL_TIMEOUT, race).await {
+                client.inner.endpoints.set_nearest(nearest);
             }
         });
     }

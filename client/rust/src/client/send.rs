@@ -154,8 +154,8 @@ impl K2vClient {
         Ok(CallResponse { status: head.status, headers: head.headers, body })
     }
 
-    /// Sends a call, and returns a successful response before its body is read. A call that is refused for its time has
-    /// had no effect, so it is signed with the server's time and sent once more, whatever the retry policy is.
+    /// Sends a call, and returns a successful response before its body is read. A call that is refused for its time or
+    /// region has had no effect, so it is signed with the server's and sent once more, whatever the retry policy is.
     async fn open(
         &self,
         http: &HttpClient,
@@ -166,6 +166,12 @@ impl K2vClient {
             Err(Error::ClockSkew(remote)) => {
                 let Some(server_time) = remote.server_time else { return Err(Error::ClockSkew(remote)) };
                 self.adopt_server_time(server_time);
+            }
+            Err(Error::WrongRegion(remote)) if !remote.region.is_empty() => {
+                let Some(adopted) = &self.inner.signer.adopted_region else {
+                    return Err(Error::WrongRegion(remote));
+                };
+                adopted.get_or_init(|| remote.region);
             }
             opened => return opened,
         }
@@ -321,11 +327,12 @@ struct WireError {
     path: String,
     failed: Vec<FailedCondition>,
     server_time: Option<u64>,
+    region: String,
 }
 
 /// Parses an error response. A proxy's response is not JSON and yields only a status.
 fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
-    let WireError { code, message, path, failed, server_time } =
+    let WireError { code, message, path, failed, server_time, region } =
         serde_json::from_slice(body).unwrap_or_default();
     let is_unapplied =
         status == StatusCode::REQUEST_TIMEOUT || headers.get(APPLIED).is_some_and(|applied| applied == "no");
@@ -339,6 +346,7 @@ fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteE
         failed,
         is_unapplied,
         server_time,
+        region,
         request_id: request_id(headers),
         retry_after: retry_after(headers),
     }

@@ -1,0 +1,60 @@
+//! How the wait for a job or a lock outlasts errors that may pass.
+
+use crate::error::{Error, ErrorClass};
+use crate::retry::RetryPolicy;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Receives the errors that are not returned. By default it logs a warning.
+#[derive(Clone)]
+pub(crate) struct Reporter(pub(crate) Arc<dyn Fn(&Error) + Send + Sync>);
+
+impl Reporter {
+    /// Reports an error that may pass, and returns any other.
+    pub(crate) fn excuse(&self, error: Error) -> Result<(), Error> {
+        match error.class() {
+            ErrorClass::Unavailable | ErrorClass::OutcomeUnknown => self.0(&error),
+            _ => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Repeats `attempt`, which gets the time that is left of `wait`, after each error that may pass within it.
+    pub(crate) async fn outlast<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        wait: Duration,
+        attempt: impl Fn(Duration) -> F,
+    ) -> Result<T, Error> {
+        let started = Instant::now();
+        let time_left = || wait.saturating_sub(started.elapsed());
+        let mut failures = 0_u32;
+        loop {
+            let error = match attempt(time_left()).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            failures = failures.saturating_add(1);
+            let pause = error.retry_after().unwrap_or_default()
+                + RetryPolicy::default().pause(failures, rand::random());
+            if pause >= time_left() {
+                return Err(error);
+            }
+            self.excuse(error)?;
+            sleep(pause).await;
+        }
+    }
+}
+
+impl Default for Reporter {
+    fn default() -> Self {
+        Self(Arc::new(|error| log::warn!("going on after an error: {error}")))
+    }
+}
+
+impl fmt::Debug for Reporter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reporter")
+    }
+}

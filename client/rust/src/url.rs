@@ -1,0 +1,103 @@
+//! The connection URL. `tests/vectors/urls.json` has the examples that all clients share.
+
+use crate::error::InvalidArgument;
+use crate::setting::cleaned;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use std::fmt;
+use std::str::FromStr;
+
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The parts of `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION&session_token=TOKEN`, or of `k2vs://…` for TLS.
+///
+/// The bucket and the query are optional. All parts but the hosts are percent-encoded. Neither `Debug` nor an error shows
+/// a secret.
+#[derive(Clone)]
+pub struct ConnectionUrl {
+    /// `http` or `https` URLs, with commas between them.
+    pub endpoint: String,
+    /// `garage` unless the URL names another.
+    pub region: String,
+    /// The id of the access key.
+    pub key_id: String,
+    /// Its secret.
+    pub secret: String,
+    /// Only temporary credentials have one.
+    pub session_token: Option<String>,
+    /// The bucket's name.
+    pub bucket: Option<String>,
+}
+
+impl ConnectionUrl {
+    /// The URL, with its secret.
+    #[must_use]
+    pub fn reveal(&self) -> String {
+        let encoded = |text: &str| utf8_percent_encode(text, RESERVED).to_string();
+        let scheme = if self.endpoint.starts_with("https:") { "k2vs" } else { "k2v" };
+        let hosts = self.endpoint.replace("https://", "").replace("http://", "");
+        let mut url = format!("{scheme}://{}:{}@{hosts}/", encoded(&self.key_id), encoded(&self.secret));
+        url += &encoded(self.bucket.as_deref().unwrap_or_default());
+        let region = Some(&self.region).filter(|region| *region != "garage");
+        for (name, value) in [("region", region), ("session_token", self.session_token.as_ref())] {
+            let separator = if url.contains('?') { '&' } else { '?' };
+            url.extend(value.map(|value| format!("{separator}{name}={}", encoded(value))));
+        }
+        url
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (scheme, rest) = match text.split_once("://")? {
+            ("k2v", rest) => ("http", rest),
+            ("k2vs", rest) => ("https", rest),
+            _ => return None,
+        };
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (rest, bucket) = rest.split_once('/').unwrap_or((rest, ""));
+        let (key, hosts) = rest.split_once('@')?;
+        let (key_id, secret) = key.split_once(':')?;
+        let is_host = |host: &str| {
+            !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "_.:[]-".contains(c))
+        };
+        let endpoints = hosts.split(',').map(|host| is_host(host).then(|| format!("{scheme}://{host}")));
+        let mut url = Self {
+            endpoint: endpoints.collect::<Option<Vec<_>>>()?.join(","),
+            region: "garage".to_owned(),
+            key_id: decoded(key_id)?,
+            secret: decoded(secret)?,
+            session_token: None,
+            bucket: if bucket.is_empty() { None } else { Some(decoded(bucket)?) },
+        };
+        for option in query.split('&').filter(|option| !option.is_empty()) {
+            match option.split_once('=')? {
+                ("region", region) => url.region = decoded(region)?,
+                ("session_token", token) => url.session_token = Some(decoded(token)?),
+                _ => return None,
+            }
+        }
+        Some(url)
+    }
+}
+
+impl FromStr for ConnectionUrl {
+    type Err = InvalidArgument;
+
+    fn from_str(text: &str) -> Result<Self, InvalidArgument> {
+        Self::parse(cleaned(text)).ok_or(InvalidArgument::ConnectionUrl)
+    }
+}
+
+impl fmt::Debug for ConnectionUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectionUrl").field("endpoint", &self.endpoint).finish_non_exhaustive()
+    }
+}
+
+/// `None` if the part is empty, or is not encoded as it must be.
+fn decoded(part: &str) -> Option<String> {
+    let is_escape = |rest: &str| rest.get(..2).is_some_and(|digits| hex::decode(digits).is_ok());
+    let is_reserved = |c: char| c.is_whitespace() || "@/?#".contains(c);
+    if part.is_empty() || part.contains(is_reserved) || !part.split('%').skip(1).all(is_escape) {
+        return None;
+    }
+    Some(percent_decode_str(part).decode_utf8().ok()?.into_owned())
+}

@@ -1,0 +1,244 @@
+"""The faulty proxy of all clients' tests. It prints the port of its control server, and runs until its input ends.
+
+    POST /endpoint/SCRIPT[?NODE]   answers with the URL of a new endpoint before the node at this host and port
+    POST /script/PORT/SCRIPT       gives the endpoint with this port another script
+    POST /writes/PORT              answers with the number of writes that have arrived there
+    POST /cut/PORT                 breaks the event streams that are open there
+
+A script such as `lose,pass,deny+` has a fault for each write in turn. With `+` the last one stays, and otherwise later
+writes pass. After `all:`, reads meet the faults too. The script `dead` refuses connections, and `silent` is `all:freeze`.
+
+    pass          none
+    freeze        holds this request and all later ones, like a stopped process; a client that stays gets 403 in the end
+    reset         resets the connection
+    timeout       answers 408
+    slow, stop    answer 429, for a second and for an hour
+    refuse        answers 503 with `x-troupe-applied: no`
+    unavailable   answers 503 without it
+    full, deny    answer 507 and 403
+    skew          answers that it is an hour earlier
+
+The node gets the request in the others:
+
+    lose          closes the connection instead of answering
+    bad-gateway   answers 502
+    garble        answers 200 with HTML
+    far           adds 100 ms
+    repeat        sends the request twice, and passes the second answer on
+    trace         answers 400 without `traceparent`, and otherwise rewrites that header
+    limit         answers 414 to a URL, and 431 to a header, of more than 2,048 bytes
+    compress      compresses JSON if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`
+    plain         drops Troupe's headers from the answer
+    misdate       dates the answer to the year 2100
+"""
+
+import gzip
+import http.client
+import json
+import secrets
+import socket
+import struct
+import sys
+import threading
+import time
+from contextlib import closing, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qs, urlsplit
+
+LINE_BYTES_MAX = 2048
+# Less than the quarter of the longest deadline, after which a client leaves a node without a probe.
+FREEZE_SECONDS = 120
+OPEN_TO_PAGES = [("access-control-allow-origin", "*"), ("access-control-expose-headers", "*")]
+REFUSALS = {
+    "freeze": (403, []),
+    "timeout": (408, []),
+    "slow": (429, [("retry-after", "1")]),
+    "stop": (429, [("retry-after", "3600")]),
+    "refuse": (503, [("x-troupe-applied", "no")]),
+    "unavailable": (503, []),
+    "full": (507, []),
+    "deny": (403, []),
+}
+OTHER_FAULTS = "pass reset skew lose bad-gateway garble far repeat trace limit compress plain misdate".split()
+
+
+class Script:
+    def __init__(self, text: str) -> None:
+        text = "all:freeze" if text == "silent" else text
+        self.covers_reads, self.lasts = text.startswith("all:"), text.endswith("+")
+        self.faults = text.removeprefix("all:").removesuffix("+").split(",")
+        assert set(self.faults) <= {*REFUSALS, *OTHER_FAULTS}, text
+
+    def next_fault(self, is_write: bool) -> str:
+        if not self.faults or not (is_write or self.covers_reads):
+            return "pass"
+        if self.faults[0] == "freeze":
+            self.covers_reads = True
+            return "freeze"
+        return self.faults[0] if self.lasts and len(self.faults) == 1 else self.faults.pop(0)
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def body(self) -> bytes:
+        if "transfer-encoding" not in self.headers:
+            return self.rfile.read(int(self.headers.get("content-length", 0)))
+        body = b""
+        while size := int(self.rfile.readline(), 16):
+            body += self.rfile.read(size + 2)[:-2]
+        self.rfile.readline()
+        return body
+
+    def begin(self, status: int, headers: list, framing: tuple[str, str]) -> None:
+        self.send_response_only(status)
+        for name, value in headers:
+            if name.lower() not in ("content-length", "transfer-encoding"):
+                self.send_header(name, value)
+        self.send_header(*framing)
+        self.end_headers()
+
+    def answer(self, status: int, headers: list, body: bytes = b"") -> None:
+        self.begin(status, headers, ("content-length", str(len(body))))
+        self.wfile.write(body)
+
+    def handle(self) -> None:
+        # Suites cancel calls and end watches.
+        with suppress(ConnectionError):
+            super().handle()
+
+
+class FaultyProxy(Handler):
+    def relay(self) -> None:
+        body, fault = self.body(), self.fault()
+        time.sleep({"freeze": FREEZE_SECONDS, "far": 0.1}.get(fault, 0))
+        if fault == "reset":
+            self.close_connection = True
+            self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            return self.connection.close()
+        if refusal := self.refusal(fault):
+            return self.answer(refusal[0], [*OPEN_TO_PAGES, *refusal[1]], *refusal[2:])
+        if fault == "trace":
+            self.headers.replace_header("traceparent", f"{self.headers['traceparent'][:36]}{secrets.token_hex(8)}-01")
+        with closing(http.client.HTTPConnection(self.server.node)) as node:
+            response = self.forward(node, body)
+            if response.headers.get_content_type() == "text/event-stream":
+                return self.stream(response)
+            content = response.read()
+            if fault == "repeat":
+                response = self.forward(node, body)
+                content = response.read()
+        headers = response.getheaders()
+        if fault == "plain":
+            headers = [(name, value) for name, value in headers if not name.startswith("x-troupe-")]
+        if fault == "misdate":
+            headers = [(name, "Fri, 01 Jan 2100 00:00:00 GMT" if name == "date" else value) for name, value in headers]
+        if fault == "lose":
+            self.close_connection = True
+        elif fault == "garble":
+            self.answer(200, OPEN_TO_PAGES, b"<html>")
+        elif fault == "bad-gateway":
+            self.answer(502, OPEN_TO_PAGES, b"<h1>Bad Gateway</h1>")
+        elif fault == "compress":
+            self.answer_compressed(response, content)
+        else:
+            self.answer(response.status, headers, content)
+
+    do_GET = do_PUT = do_DELETE = do_POST = do_SEARCH = do_OPTIONS = relay
+
+    def fault(self) -> str:
+        """The fault that this request meets. A browser's preflight meets only `limit`."""
+        if self.command == "OPTIONS":
+            return "limit" if "limit" in self.server.script.faults else "pass"
+        keywords = parse_qs(urlsplit(self.path).query, keep_blank_values=True).keys()
+        is_write = self.command not in ("GET", "SEARCH") and not keywords & {"search", "watch", "poll_range"}
+        with self.server.lock:
+            self.server.writes += is_write
+            return self.server.script.next_fault(is_write)
+
+    def refusal(self, fault: str) -> tuple | None:
+        """The status, the headers and perhaps the body with which the proxy answers instead of the node."""
+        if fault == "skew":
+            return 403, [], json.dumps({"code": "RequestTimeTooSkewed", "serverTime": int(time.time()) - 3600}).encode()
+        if fault == "trace" and "traceparent" not in self.headers:
+            return 400, []
+        if fault == "limit" and len(self.path) > LINE_BYTES_MAX:
+            return 414, []
+        if fault == "limit" and any(len(value) > LINE_BYTES_MAX for value in self.headers.values()):
+            return 431, []
+        return REFUSALS.get(fault)
+
+    def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
+        headers = {name: value for name, value in self.headers.items() if name.lower() != "transfer-encoding"}
+        node.request(self.command, self.path, body, headers)
+        return node.getresponse()
+
+    def stream(self, response: http.client.HTTPResponse) -> None:
+        self.close_connection = True
+        self.server.streams.append(self.connection)
+        self.begin(response.status, response.getheaders(), ("transfer-encoding", "chunked"))
+        with suppress(http.client.IncompleteRead):
+            while chunk := response.read1():
+                self.wfile.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
+            self.wfile.write(b"0\r\n\r\n")
+
+    def answer_compressed(self, response: http.client.HTTPResponse, content: bytes) -> None:
+        headers = [(name, value) for name, value in response.getheaders() if name.lower() != "etag"]
+        if etag := response.headers["etag"]:
+            headers.append(("etag", f'W/{etag[:-1]}-gzip"'))
+        is_json = response.headers.get_content_type() == "application/json"
+        if content and is_json and "gzip" in self.headers.get("accept-encoding", ""):
+            headers.append(("content-encoding", "gzip"))
+            content = gzip.compress(content)
+        self.answer(response.status, headers, content)
+
+
+class Control(Handler):
+    """`node` of its server is the node of the endpoints that name none."""
+
+    endpoints: dict[int, "Server | socket.socket"] = {}
+
+    def do_POST(self) -> None:
+        action, *arguments = urlsplit(self.path).path[1:].split("/")
+        self.answer(200, OPEN_TO_PAGES, (getattr(self, action)(*arguments) or "").encode())
+
+    def endpoint(self, script: str) -> str:
+        if script == "dead":
+            endpoint = socket.socket()
+            endpoint.bind(("127.0.0.1", 0))
+            port = endpoint.getsockname()[1]
+        else:
+            node = urlsplit(self.path).query or self.server.node
+            endpoint = serve(FaultyProxy, node=node, script=Script(script), lock=threading.Lock(), writes=0, streams=[])
+            port = endpoint.server_port
+        self.endpoints[port] = endpoint
+        return f"http://127.0.0.1:{port}"
+
+    def script(self, port: str, script: str) -> None:
+        self.endpoints[int(port)].script = Script(script)
+
+    def writes(self, port: str) -> str:
+        return str(self.endpoints[int(port)].writes)
+
+    def cut(self, port: str) -> None:
+        for connection in list(self.endpoints[int(port)].streams):
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+
+
+class Server(ThreadingHTTPServer):
+    # A suite may open a hundred watches at once.
+    request_queue_size = 512
+
+
+def serve(handler: type[Handler], **state) -> Server:
+    server = Server(("127.0.0.1", 0), handler)
+    vars(server).update(state)
+    threading.Thread(target=server.serve_forever, args=(None,), daemon=True).start()
+    return server
+
+
+if __name__ == "__main__":
+    print(serve(Control).server_port, flush=True)
+    sys.stdin.read()
