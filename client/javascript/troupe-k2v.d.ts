@@ -24,6 +24,8 @@ export interface Credentials {
 }
 
 export interface BucketOptions {
+  /** `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`, or `k2vs://…` for TLS. It stands for the next four, unless they are given. */
+  url?: string
   /** The bucket's name or id. */
   bucket: string
   /** Nodes of one cluster, such as `http://localhost:3904`. A string may list several, with commas between them. */
@@ -161,6 +163,8 @@ export interface Operation extends Expiry {
   requeue?: true
   /** Seconds until the job of `enqueue` or `requeue` is due. */
   delay?: number
+  /** For `requeue`, in place of `delay`: the job stays leased. */
+  lease?: number
 }
 
 /** The version and `expires` are those after the operation. Credentials that may not read get only `sortKey`. */
@@ -202,8 +206,8 @@ export type Change =
  * wrong, the call is signed again with the node's time. Later calls, `presign` and `delegate` use that time too.
  */
 export class Bucket {
-  constructor(options: BucketOptions)
-  /** In Node.js and Deno: takes the options that are not given from the variables that `troupe dev` prints. */
+  constructor(options: BucketOptions | (Partial<BucketOptions> & { url: string }))
+  /** In Node.js and Deno: takes the options that are not given from `K2V_URL`, or else the other variables of `troupe dev`. */
   static fromEnv(options?: Partial<BucketOptions>): Bucket
   readonly name: string
   /** The items with this partition key. No request is made. */
@@ -323,6 +327,12 @@ export interface Partition {
   presign(sortKey: string, options?: { method?: 'GET' | 'HEAD' | 'PUT' | 'DELETE'; expiresIn?: number }): Promise<string>
 }
 
+export interface LeaseOptions {
+  lease?: number
+  /** Called with each error that a wait or a job of `jobs` outlasts. By default it is `console.warn`. */
+  onInterruption?: (error: K2VError) => void
+}
+
 export interface AcquireOptions extends CallOptions {
   /** Seconds to wait for another holder, rounded up. Then `LockTimeout` is thrown. Without it, the wait has no end. */
   wait?: number
@@ -333,7 +343,7 @@ export interface AcquireOptions extends CallOptions {
  * It is not reentrant, and waiters are served in no order.
  */
 export class Lock {
-  constructor(partition: Partition, name: string, options?: { lease?: number })
+  constructor(partition: Partition, name: string, options?: LeaseOptions)
   /**
    * Acquires the lock, renews it while `work` runs, and releases it. If it was lost before `work` returned, `LockLost` is
    * thrown in place of the result. `work` must leave the event loop time for renewals, and must not release the lock.
@@ -364,17 +374,22 @@ export interface HeldLock {
 export class Queue {
   constructor(
     partition: Partition,
-    options?: { lease?: number } & ({ maxAttempts: number; deadLetter: Partition } | { maxAttempts?: never; deadLetter?: never }),
+    options?: LeaseOptions & ({ maxAttempts: number; deadLetter: Partition } | { maxAttempts?: never; deadLetter?: never }),
   )
   /** Adds a job that is due after `delay` seconds, or at once. Returns its random name. */
   put(value: Value, options?: CallOptions & { delay?: number }): Promise<string>
   /**
    * Leases up to `limit` jobs (1 unless given, at most 1,000). Empty if none is due within `wait` seconds (0 unless given).
-   * Each job that is taken spends an attempt, also if the worker never gets to it.
+   * Each job spends an attempt, so one that was taken before, or has only one attempt, comes alone.
    */
   take(options?: CallOptions & { wait?: number; limit?: number }): Promise<Job[]>
-  /** Leases one job after the other, and acknowledges none. `signal` ends the loop, without an error. */
+  /**
+   * Leases one job after the other, renews it until the next is asked for, and acknowledges none. In an outage the loop waits,
+   * and `ack` and `retry` return false. `signal` ends the loop, and an unhandled SIGTERM the process, after the running job.
+   */
   jobs(options?: CallOptions): AsyncGenerator<Job, void>
+  /** Counts the jobs, with one request for each thousand. `oldestAge` is for how many seconds the oldest has been due, or 0. */
+  stats(options?: CallOptions): Promise<{ due: number; delayed: number; leased: number; dead: number; oldestAge: number }>
 }
 
 /**

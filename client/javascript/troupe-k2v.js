@@ -28,8 +28,14 @@ const BACKOFF = { base: 100, longest: 5_000 }
 const RETRY_AFTER_SECONDS = { shortest: 1, longest: 3600 }
 /** The bound of the random time that is added to it, so that refused calls return apart. */
 const THROTTLE_SPREAD = { base: 500, longest: 5_000 }
-/** If one of several endpoints has not answered for this long, a write that cannot be repeated waits for a probe. */
+/** If one of several endpoints has not answered for this long, a probe shows whether its calls move to another. */
 const SILENCE_MAX = 1_000
+/** The same during a poll, a watch or a waiting take, which are silent by design. */
+const POLL_SILENCE_MAX = 10_000
+/** How much sooner than the next an endpoint is probed: if it is `silent`, and to find the `nearest`. */
+const HEAD_START = { silent: 250, nearest: 10 }
+/** The pause between two searches for the nearest endpoint doubles from `SILENCE_MAX` up to this. */
+const SURVEY_PAUSE_MAX = 30_000
 /** A watch reconnects if it receives nothing for this long, not even the comments that keep it alive. */
 const WATCH_SILENCE_MAX = 45_000
 /** How often `update` and `resolve` write before they give up against other writers. */
@@ -127,9 +133,10 @@ export class Bucket {
 
   constructor(options) {
     checkCount('Bucket', arguments, 1)
-    const { bucket, endpoints, credentials, ...settings } = checked('Bucket', options, BUCKET)
+    const { url, ...given } = checked('Bucket', options, BUCKET)
+    const { bucket, endpoints, credentials, ...settings } = { ...(url && parseUrl(url)), ...given }
     if (!bucket || !endpoints || !credentials) {
-      throw new InvalidRequest('a Bucket needs the options `bucket`, `endpoints` and `credentials`')
+      throw new InvalidRequest('a Bucket needs a whole `url`, or the options `bucket`, `endpoints` and `credentials`')
     }
     this.name = bucket
     const list = typeof endpoints === 'string' ? endpoints.split(',') : endpoints
@@ -138,8 +145,9 @@ export class Bucket {
 
   static fromEnv(options) {
     checkCount('fromEnv', arguments, 1)
-    options = checked('fromEnv', options, BUCKET)
     const optional = (name) => (globalThis.Deno ? Deno.env.get(name) : globalThis.process?.env[name])?.trim() || undefined
+    const { url = optional('K2V_URL'), ...given } = checked('fromEnv', options, BUCKET)
+    options = { ...(url && parseUrl(url)), ...given }
     const required = (name) => {
       if (optional(name)) return optional(name)
       throw new InvalidRequest(`${name} is not set: \`troupe dev\` prints the variables that a client needs`)
@@ -609,7 +617,7 @@ function encodeOperation(operation) {
   if (fields.touch && !expiry) throw new InvalidRequest('touch needs `expiresIn` or `expiresAt`, which may be NEVER')
   const op = { sk: checkKey(sortKey), if: condition, ...fields, ...expiry }
   if (op.touch && !op.ttl) op.expires ??= 'never'
-  if (op.delay) op.delay = roundSeconds(op.delay)
+  for (const name of ['delay', 'lease']) if (op[name]) op[name] = roundSeconds(op[name])
   if (typeof op.add === 'number') {
     // The cluster then refuses a sum that a number would round.
     if ([op.min, op.max].some((bound) => typeof bound === 'bigint')) throw new InvalidRequest('add a bigint if a bound is one')
@@ -636,6 +644,7 @@ function batchEntry(write) {
 // --- Locks, queues and rate limits. The clients of all languages send the same operations.
 
 export class Lock {
+  #report
   #partition
   #name
   #lease
@@ -645,13 +654,19 @@ export class Lock {
     Partition.callerOf(partition, 'Lock')
     this.#partition = partition
     this.#name = checkKey(name)
-    this.#lease = roundSeconds(checked('Lock', options, ['lease']).lease ?? LEASE_SECONDS)
+    const { lease = LEASE_SECONDS, onInterruption = warn } = checked('Lock', options, ['lease', 'onInterruption'])
+    this.#lease = roundSeconds(lease)
+    this.#report = onInterruption
   }
 
   async acquire(options) {
     checkCount('acquire', arguments, 1)
     const { wait = Infinity, signal } = checked('acquire', options, ['wait', 'signal'])
     const until = after(wait)
+    return outlast({ until, signal, report: this.#report }, () => this.#claim(wait, until, signal))
+  }
+
+  async #claim(wait, until, signal) {
     for (let lateAnswers = 0; lateAnswers < ATTEMPTS_MAX; ) {
       const claim = { sortKey: this.#name, set: randomName(), condition: 'absent', expiresIn: this.#lease }
       const end = after(this.#lease)
@@ -660,7 +675,6 @@ export class Lock {
         if (performance.now() < end) return new HeldLock(this.#partition, claim, { etag, fence: revision, end })
         lateAnswers++
       } catch (error) {
-        if (await new Throttle(until).waitOut(error, signal)) continue
         const holder = refusedFor('condition', error)
         if (!(await this.#awaitRelease(holder.token, until, signal))) {
           throw new LockTimeout(`the lock ${JSON.stringify(this.#name)} still has another holder after ${wait} s`)
@@ -684,7 +698,6 @@ export class Lock {
         if (item && !item.exists) return true
         token = item?.token ?? token
       } catch (error) {
-        if (await new Throttle(until).waitOut(error, signal)) return true
         if (!isTransient(error) || error.code === 'TooManyWaits') throw error
         // The next claim waits for the cluster until its deadline.
         await backoff(1, BACKOFF, signal)
@@ -798,6 +811,7 @@ class HeldLock {
 }
 
 export class Queue {
+  #report
   #caller
   #partition
   #lease
@@ -807,13 +821,14 @@ export class Queue {
   constructor(partition, options) {
     checkCount('Queue', arguments, 2)
     this.#caller = Partition.callerOf(partition, 'Queue')
-    const { lease = LEASE_SECONDS, maxAttempts, deadLetter } = checked('Queue', options, ['lease', 'maxAttempts', 'deadLetter'])
+    const { lease = LEASE_SECONDS, maxAttempts, deadLetter, onInterruption = warn } = checked('Queue', options, QUEUE)
     if (!maxAttempts !== !deadLetter) throw new InvalidRequest('a Queue takes both `maxAttempts` and `deadLetter`, or neither')
     if (deadLetter?.key === partition.key) throw new InvalidRequest("`deadLetter` must have another key than the queue's partition")
     this.#partition = partition
     this.#lease = roundSeconds(lease)
     this.#maxAttempts = maxAttempts ?? Infinity
     this.#deadLetter = deadLetter
+    this.#report = onInterruption
   }
 
   async put(value, options) {
@@ -827,38 +842,75 @@ export class Queue {
   async take(options) {
     checkCount('take', arguments, 1)
     const { wait = 0, limit, signal } = checked('take', options, ['wait', 'limit', 'signal'])
-    const [partition, lease, until] = [this.#partition, this.#lease, after(wait)]
-    const parse = (entry) => new Job(partition, entry, lease, entry.attempts >= this.#maxAttempts ? this.#deadLetter : undefined)
-    // The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
-    let stuck
-    for (;;) {
-      const taken = await take(this.#caller, partition.key, { lease, limit }, { until: stuck ? after(0) : until, signal }, parse)
-      if (stuck && !taken.length) throw stuck.error
-      const dead = taken.filter((job) => job.attempts > this.#maxAttempts)
-      if (!dead.length) return taken
-      const isAtEnd = dead.some((job) => job.name === stuck?.name)
-      await moveJobs(dead, partition, this.#deadLetter, signal).catch((error) => (stuck ??= { name: dead[0].name, error }))
-      if (dead.length < taken.length) return taken.filter((job) => job.attempts <= this.#maxAttempts)
-      if (isAtEnd) throw stuck.error
-    }
+    const until = after(wait)
+    const query = { lease: this.#lease, limit: this.#maxAttempts === 1 ? 1 : limit }
+    return outlast({ until, signal, report: this.#report }, () => this.#takeLive(query, until, signal))
   }
 
   async *jobs(options) {
     checkCount('jobs', arguments, 1)
     const { signal } = checked('jobs', options, ['signal'])
+    termination.count('workers', 1)
     try {
-      for (;;) yield* await this.take({ wait: Infinity, signal })
+      while (!termination.isPending) {
+        const [job] = await this.take({ wait: Infinity, signal })
+        const done = new AbortController()
+        Job.keep(job, this.#report, done.signal)
+        termination.count('jobs', 1)
+        try {
+          yield job
+        } finally {
+          done.abort()
+          termination.count('jobs', -1)
+        }
+      }
     } catch (error) {
       if (!signal?.aborted) throw error
+    } finally {
+      termination.count('workers', -1)
+    }
+  }
+
+  async stats(options) {
+    checkCount('stats', arguments, 1)
+    const listing = { prefix: '~job/', ...checked('stats', options, ['signal']) }
+    const stats = { due: 0, delayed: 0, leased: 0, dead: 0, oldestAge: 0 }
+    for await (const key of this.#partition.keys(listing)) {
+      const [, due, isLeased] = JOB_KEY.exec(key) ?? []
+      if (!due) continue
+      const age = (this.#caller.now() - due) / 1000
+      stats[age >= 0 ? 'due' : isLeased ? 'leased' : 'delayed']++
+      stats.oldestAge = Math.max(stats.oldestAge, age)
+    }
+    for await (const key of this.#deadLetter?.keys(listing) ?? []) stats.dead += JOB_KEY.test(key)
+    return stats
+  }
+
+  async #takeLive(query, until, signal) {
+    const partition = this.#partition
+    const parse = (entry) => new Job(partition, entry, this.#lease, entry.attempts >= this.#maxAttempts ? this.#deadLetter : undefined)
+    // The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
+    let stuck
+    for (;;) {
+      const jobs = await take(this.#caller, partition.key, query, { until: stuck ? after(0) : until, signal }, parse)
+      const [job] = jobs
+      if (stuck && (!job || job.name === stuck.name)) throw stuck.error
+      if (!job || job.attempts <= this.#maxAttempts) return jobs
+      await moveJob(job, partition, this.#deadLetter, signal).catch((error) => (stuck ??= { name: job.name, error }))
     }
   }
 }
+
+const JOB_KEY = /^~job\/(\d{13})\/\w+\/\d+(L?)\//
 
 class Job extends Content {
   #partition
   #lease
   /** Only in the last attempt. */
   #deadLetter
+  /** Only for a job that is kept. */
+  #report
+  #renewAt
   /** An extension changes the key that the next request needs. */
   #inTurn = serialiser()
 
@@ -867,45 +919,69 @@ class Job extends Content {
     this.#partition = partition
     this.#lease = lease
     this.#deadLetter = deadLetter
+    this.#renewAt = after(lease / 3)
     this.name = entry.name
     this.attempts = entry.attempts
+  }
+
+  /** Renews the job whenever a third of its lease has passed, until `done` is aborted. */
+  static async keep(job, report, done) {
+    job.#report = report
+    while (!done.aborted) {
+      try {
+        await pause(Math.min(job.#renewAt, after(job.#lease / 3)) - after(0), done)
+        if (job.#renewAt <= after(0) && !(await job.extend())) return
+      } catch (error) {
+        if (!done.aborted) report(error)
+        job.#renewAt = after(job.#lease / 10)
+      }
+    }
   }
 
   async ack(options) {
     checkCount('ack', arguments, 1)
     const { signal } = checked('ack', options, ['signal'])
-    return this.#inTurn(() => this.#partition.delete(this.sortKey, { signal }))
+    return this.#settle(() => this.#partition.delete(this.sortKey, { signal }))
   }
 
   async retry(options) {
     checkCount('retry', arguments, 1)
     const { delay, signal } = checked('retry', options, ['delay', 'signal'])
-    if (this.#deadLetter) return this.#inTurn(() => this.#giveUp(signal))
+    if (this.#deadLetter) return this.#settle(() => this.#giveUp(signal))
     // The new key is dropped, so that an `ack` in a `finally` does not delete the job.
-    return this.#inTurn(async () => (await this.#requeue(delay, signal)) !== undefined)
+    return this.#settle(async () => (await this.#requeue({ delay }, signal)) !== undefined)
   }
 
   async extend(options) {
     checkCount('extend', arguments, 1)
     const { lease = this.#lease, signal } = checked('extend', options, ['lease', 'signal'])
     return this.#inTurn(async () => {
-      const sortKey = await this.#requeue(lease, signal)
+      this.#renewAt = after(lease / 3)
+      const sortKey = await this.#requeue({ lease }, signal)
       this.sortKey = sortKey ?? this.sortKey
       return sortKey !== undefined
     })
   }
 
+  #settle(task) {
+    return this.#inTurn(task).catch((error) => {
+      if (!this.#report || !mayPass(error)) throw error
+      this.#report(error)
+      return false
+    })
+  }
+
   /** The new lease shows that no other worker has moved the job, and keeps them from it. */
   async #giveUp(signal) {
-    const sortKey = await this.#requeue(this.#lease, signal)
-    if (sortKey) await moveJobs([{ ...this, sortKey }], this.#partition, this.#deadLetter, signal)
+    const sortKey = await this.#requeue({ lease: this.#lease }, signal)
+    if (sortKey) await moveJob({ ...this, sortKey }, this.#partition, this.#deadLetter, signal)
     return sortKey !== undefined
   }
 
   /** The job's new key, unless the job is gone. */
-  async #requeue(delay, signal) {
+  async #requeue(time, signal) {
     try {
-      const [{ sortKey }] = await this.#partition.transact([{ sortKey: this.sortKey, requeue: true, delay }], { signal })
+      const [{ sortKey }] = await this.#partition.transact([{ sortKey: this.sortKey, requeue: true, ...time }], { signal })
       return sortKey
     } catch (error) {
       refusedFor('condition', error)
@@ -915,9 +991,49 @@ class Job extends Content {
 }
 
 /** In this order, a crash doubles a job instead of losing it. */
-async function moveJobs(jobs, source, target, signal) {
-  await target.transact(jobs.map(({ name, values }) => ({ sortKey: name, enqueue: values[0] })), { signal })
-  await source.transact(jobs.map(({ sortKey }) => ({ sortKey, delete: true })), { signal })
+async function moveJob({ name, values, sortKey }, source, target, signal) {
+  await target.transact([{ sortKey: name, enqueue: values[0] }], { signal })
+  await source.delete(sortKey, { signal })
+}
+
+/** Defers the first SIGTERM until the running jobs have ended, unless the program handles that signal itself. */
+const termination = {
+  workers: 0,
+  jobs: 0,
+  isPending: false,
+  listener() {
+    termination.isPending = process.listenerCount('SIGTERM') === 0
+    termination.count('jobs', 0)
+  },
+  count(what, change) {
+    this[what] += change
+    if (!globalThis.process?.listenerCount) return
+    if (!this.workers) process.off('SIGTERM', this.listener)
+    if (this.isPending && !this.jobs) process.kill(process.pid, 'SIGTERM')
+    else if (change > 0 && !this.isPending && !process.listenerCount('SIGTERM')) process.once('SIGTERM', this.listener)
+  },
+}
+
+/** Repeats `attempt` after each error that may pass before `until`, a time of `performance.now`. */
+async function outlast({ until, signal, report }, attempt) {
+  for (let failures = 1; ; failures++) {
+    try {
+      return await attempt()
+    } catch (error) {
+      if (!mayPass(error) || after(error.retryAfter ?? 0) >= until) throw error
+      report(error)
+      await pause((error.retryAfter ?? 0) * 1000, signal)
+      await backoff(failures, BACKOFF, signal)
+    }
+  }
+}
+
+function mayPass(error) {
+  return (error instanceof Unavailable || error instanceof OutcomeUnknown) && error.code !== 'TooManyWaits'
+}
+
+function warn(error) {
+  console.warn(`troupe-k2v: going on after an error: ${error.message}`)
 }
 
 export class RateLimit {
@@ -979,9 +1095,10 @@ const LISTING = [...RANGE, 'reverse', 'limit', 'pageSize', 'signal']
 const WRITE = ['expiresIn', 'expiresAt', 'signal']
 const ENTRY = ['partitionKey', 'sortKey', 'value', 'token', 'condition', 'expiresIn', 'expiresAt']
 const ACTIONS = ['set', 'delete', 'add', 'touch', 'enqueue', 'requeue']
-const OPERATION = ['sortKey', 'condition', 'get', ...ACTIONS, 'min', 'max', 'delay', 'expiresIn', 'expiresAt']
+const OPERATION = ['sortKey', 'condition', 'get', ...ACTIONS, 'min', 'max', 'delay', 'lease', 'expiresIn', 'expiresAt']
 const WATCH = ['since', 'onInterruption', 'signal']
-const BUCKET = ['bucket', 'endpoints', 'credentials', 'region', 'timeout', 'deadline', 'traceparent']
+const QUEUE = ['lease', 'maxAttempts', 'deadLetter', 'onInterruption']
+const BUCKET = ['url', 'bucket', 'endpoints', 'credentials', 'region', 'timeout', 'deadline', 'traceparent']
 const LIMITS = ['requestsPerSecond', 'bytesPerSecond', 'storedBytes']
 
 const BOOLEAN = { what: 'true or false', test: (value) => typeof value === 'boolean' }
@@ -1071,6 +1188,7 @@ const OPTIONS = {
   token: { ...NAME, narrows: true },
   touch: ACTION,
   traceparent: FUNCTION,
+  url: { ...NAME, narrows: true },
   value: VALUE,
   wait: { what: 'a number of seconds, or Infinity', test: (value) => typeof value === 'number' && value >= 0 },
   window: { what: 'a positive number of seconds', test: isPositive },
@@ -1283,6 +1401,8 @@ const RECORDED_REFUSALS = ['PreconditionFailed', 'QuotaExceeded', 'TooManyConcur
 /** The refusals that new temporary credentials cure. */
 const ENDED_CREDENTIALS = ['ExpiredToken', 'RevokedToken']
 
+const CONNECTION_URL = /^k2v(s?):\/\/([^\s@/?#:]+):([^\s@/?#]+)@([\w.:[\],-]+)(?:\/([^\s@/?#]*))?(?:\?([^\s@/?#]*))?$/
+
 /** Gives a call a request id. `withId` returns the `query` or the `body` that carries it. */
 function identified(withId) {
   return { safety: IDENTIFIED_WRITE, withId }
@@ -1290,6 +1410,25 @@ function identified(withId) {
 
 function search(queries, signal) {
   return { method: 'POST', safety: READ, query: { search: '' }, body: jsonBytes(queries), signal }
+}
+
+/** The options that a connection URL stands for. The error has no cause, which would show the secret. */
+function parseUrl(url) {
+  try {
+    const [, tls, id, secret, hosts, bucket, query = ''] = CONNECTION_URL.exec(url.trim())
+    const options = {}
+    for (const pair of query.split('&').filter(Boolean)) {
+      const [, name, value] = /^(region|session_token)=(.+)/.exec(pair)
+      options[name] = decodeURIComponent(value)
+    }
+    const endpoints = hosts.split(',').map((host) => parseEndpoint(`http${tls}://${host}`).origin)
+    const [accessKeyId, secretAccessKey] = [id, secret].map(decodeURIComponent)
+    const credentials = { accessKeyId, secretAccessKey, sessionToken: options.session_token }
+    return { endpoints, credentials, region: options.region ?? 'garage', bucket: bucket ? decodeURIComponent(bucket) : undefined }
+  } catch {
+    const form = 'k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION'
+    throw new InvalidRequest(`K2V_URL must look like ${form}, with k2vs for TLS: percent-encode @ / ? # and % within a part`)
+  }
 }
 
 function parseEndpoint(text) {
@@ -1303,8 +1442,8 @@ function parseEndpoint(text) {
 }
 
 /**
- * Makes the calls to one bucket. They stay with one endpoint until it fails, and then move to the next. A poll, a watch
- * or a take has a `wait`: how long the node may keep it open.
+ * Makes the calls to one bucket. They go to the nearest endpoint, and move to another if it fails or is silent. A poll, a
+ * watch or a take has a `wait`: how long the node may keep it open.
  */
 class Caller {
   #bucket
@@ -1320,6 +1459,8 @@ class Caller {
   #clockOffset = 0
   /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
   #knowsCluster = false
+  #surveyedAt
+  #surveyPause = SILENCE_MAX
 
   constructor(bucket, endpoints, credentials, { region = 'garage', timeout = TIMEOUT, deadline = DEADLINE.usual, traceparent }) {
     this.#bucket = bucket
@@ -1361,6 +1502,7 @@ class Caller {
   /** Moves on from an endpoint that failed, unless another call has done so. */
   avoid(endpoint) {
     endpoint.answeredAt = -Infinity
+    this.#surveyPause = SILENCE_MAX
     if (this.#current !== endpoint) return
     this.#current = this.#endpoints[(this.#endpoints.indexOf(endpoint) + 1) % this.#endpoints.length]
   }
@@ -1397,10 +1539,11 @@ class Caller {
     // Before the first `await`, after which a browser has lost the caller's context.
     const traceparent = this.#traceparent?.()
     const newRequest = () => ({ ...call, traceparent, ...call.withId?.(`${this.now().getTime()}-${randomName()}`) })
+    await this.#survey(call.signal)
     for (let request = newRequest(); ; ) {
-      const endpoint = this.#current
+      let endpoint = this.#current
       try {
-        if (call.safety === SINGLE_WRITE) await this.#probe(endpoint, call.signal)
+        if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX)) endpoint = await this.#findAnswering(endpoint, call.signal)
         return await attempt(endpoint, request, attempts.timeout())
       } catch (error) {
         if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
@@ -1410,10 +1553,12 @@ class Caller {
         if (isRenewable) this.#credentials = undefined
         const isSkewed = error.serverTime !== undefined
         if (isSkewed) this.#clockOffset = error.serverTime * 1000 - Date.now()
+        const isAbroad = error.region !== undefined
+        if (isAbroad) this.#region = error.region
         // Under a new id, a request that may have been applied would be applied again.
         const needsNewId = !attempts.unknown && (isSkewed || ['RequestIdTooNew', 'RequestIdExpired'].includes(error.code))
         if (needsNewId) request = newRequest()
-        attempts.fail(error, isRenewable || isSkewed || needsNewId, this.#knowsCluster)
+        attempts.fail(error, isRenewable || isSkewed || isAbroad || needsNewId, this.#knowsCluster)
         const pauses = { ...BACKOFF, longest: attempts.allow(BACKOFF.longest) }
         if (attempts.count % this.#endpoints.length === 0) await backoff(attempts.count, pauses, call.signal)
         attempts.checkDeadline(error)
@@ -1421,12 +1566,54 @@ class Caller {
     }
   }
 
-  /** Throws `Unavailable` if the endpoint is silent. A write that was sent to it could not fail over any more. */
-  async #probe(endpoint, signal) {
-    if (this.#endpoints.length === 1 || performance.now() - endpoint.answeredAt <= SILENCE_MAX) return
-    const probe = search([], signal)
-    const answer = await (await this.#send(endpoint, probe, Math.min(this.#timeout, PROBE_TIMEOUT))).answer()
-    if (answer.status >= 500) throw inAnswer(answer, refusal(probe, answer))
+  #isSilent(endpoint, time) {
+    return this.#endpoints.length > 1 && performance.now() - endpoint.answeredAt > time
+  }
+
+  /** Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is no reason. */
+  async #isFrozen(endpoint, { wait, signal }) {
+    if (!this.#isSilent(endpoint, wait ? POLL_SILENCE_MAX : SILENCE_MAX / 2)) return false
+    return endpoint !== (await this.#findAnswering(endpoint, signal).catch(() => endpoint))
+  }
+
+  async #findAnswering(first, signal) {
+    const winner = await this.#race([...new Set([first, this.#current, ...this.#endpoints])], HEAD_START.silent, signal)
+    if (winner === first) return first
+    this.avoid(first)
+    return (this.#current = winner)
+  }
+
+  /** Now and then, moves to the nearest endpoint. */
+  async #survey(signal) {
+    this.#surveyedAt ??= performance.now()
+    if (this.#endpoints.length === 1 || performance.now() < this.#surveyedAt + this.#surveyPause) return
+    this.#surveyedAt = performance.now()
+    this.#surveyPause = Math.min(this.#surveyPause * 2, SURVEY_PAUSE_MAX)
+    this.#current = await this.#race(this.#endpoints, HEAD_START.nearest, signal).catch(() => this.#current)
+  }
+
+  /** Probes endpoints with staggered starts, and returns the first that answers. Otherwise it throws the first one's error. */
+  async #race(endpoints, headStart, callerSignal) {
+    const over = new AbortController()
+    const probe = { ...search([], over.signal), isProbe: true }
+    const ask = async (endpoint) => {
+      const answer = await (await this.#send(endpoint, probe, Math.min(this.#timeout, PROBE_TIMEOUT))).answer()
+      if (answer.status >= 500 || answer.status === 408) throw inAnswer(answer, refusal(probe, answer))
+      return endpoint
+    }
+    callerSignal?.throwIfAborted()
+    callerSignal?.addEventListener('abort', () => over.abort(callerSignal.reason), { signal: over.signal })
+    const asked = []
+    try {
+      for (const endpoint of endpoints) {
+        asked.push(ask(endpoint))
+        const winner = await Promise.race([Promise.any(asked), pause(headStart, over.signal)]).catch(() => {})
+        if (winner) return winner
+      }
+      return await Promise.any(asked).catch(({ errors }) => Promise.reject(errors[0]))
+    } finally {
+      over.abort()
+    }
   }
 
   async #send(endpoint, call, timeout) {
@@ -1442,9 +1629,8 @@ class Caller {
     }
     // Not signed, because proxies that take part in a trace rewrite it.
     if (isName(call.traceparent) && isPrintable(call.traceparent)) headers.traceparent = call.traceparent
-    const exchange = new Exchange(endpoint, call, timeout)
+    const exchange = new Exchange(endpoint, call, timeout, isMovable(call) && !call.isProbe && (() => this.#isFrozen(endpoint, call)))
     await exchange.send(`${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`, headers)
-    endpoint.answeredAt = performance.now()
     this.#knowsCluster = true
     const skew = Date.parse(exchange.response.headers.get('date')) - this.now()
     if (Math.abs(skew) > CLOCK_SKEW_MAX) this.#clockOffset += skew
@@ -1538,15 +1724,17 @@ class Attempts {
   }
 }
 
-/** One request and its response. It is aborted by the caller's signal, or if the node is silent for `timeout`. */
+/** One request and its response. It is aborted by the caller's signal, or if the node is silent for `timeout`, or `isFrozen`. */
 class Exchange {
   #call
   #timeout
   #controller = new AbortController()
   #abort = () => this.close()
   #releaseSlot
+  #isFrozen
 
-  constructor(endpoint, call, timeout) {
+  constructor(endpoint, call, timeout, isFrozen) {
+    this.#isFrozen = isFrozen
     this.endpoint = endpoint
     this.#call = call
     this.#timeout = timeout
@@ -1600,8 +1788,14 @@ class Exchange {
 
   async #await(promise) {
     const timer = setTimeout(() => this.#controller.abort(new Error(`silent for ${this.#timeout} ms`)), this.#timeout)
+    const check = async () => {
+      if ((await this.#isFrozen()) && watchdog) this.#controller.abort(new Error('silent while another endpoint answers'))
+    }
+    let watchdog = this.#isFrozen && setInterval(check, SILENCE_MAX)
     try {
-      return await promise
+      const result = await promise
+      this.endpoint.answeredAt = performance.now()
+      return result
     } catch (cause) {
       this.close()
       this.#call.signal?.throwIfAborted()
@@ -1609,6 +1803,7 @@ class Exchange {
       throw !this.response && wasNotSent(cause) ? new Unavailable(message, { cause }) : lost(this.#call, message, { cause })
     } finally {
       clearTimeout(timer)
+      watchdog = clearInterval(watchdog)
     }
   }
 }
@@ -1638,6 +1833,11 @@ function wasNotSent(error) {
   const causes = error.cause?.errors ?? [error.cause]
   const isConnecting = (cause) => ['connect', 'getaddrinfo'].includes(cause?.syscall) || cause?.code === 'UND_ERR_CONNECT_TIMEOUT'
   return causes.every(isConnecting) || `${error.message} ${error.cause?.message}`.includes('client error (Connect)')
+}
+
+/** Whether a call leaves a silent node. Others wait for their answer, so they go only to a node that has just answered. */
+function isMovable({ safety }) {
+  return safety === READ || safety === IDENTIFIED_WRITE
 }
 
 /** Whether another node may succeed. A rate limit, a full store and a response that is too large are no outage. */
@@ -1671,11 +1871,12 @@ function parsing(call, parse) {
 }
 
 function refusal(call, { status, headers, text }) {
-  let [code, message, failed, serverTime] = ['', `the answer has the status ${status}`, [], undefined]
+  let [code, message, failed, serverTime, region] = ['', `the answer has the status ${status}`, []]
   try {
     const body = JSON.parse(text)
     if (body.code) [code, message] = [body.code, `${status} ${body.code}: ${body.message}`]
     if (code === 'RequestTimeTooSkewed' && new Date(body.serverTime * 1000) > 0) serverTime = body.serverTime
+    if (code === 'AuthorizationHeaderMalformed' && isName(body.region)) region = body.region
     failed = (body.failed ?? []).map(({ pk, sk, ct, ...rest }) => ({ partitionKey: pk, sortKey: sk, token: ct, ...rest }))
   } catch {
     // A proxy's error page: the status is enough.
@@ -1689,7 +1890,7 @@ function refusal(call, { status, headers, text }) {
   if (status === 401 || status === 403) return Object.assign(new Denied(message, details), serverTime && { serverTime })
   if ([408, 507].includes(status) || headers.get('x-troupe-applied') === 'no') return new Unavailable(message, details)
   if (status >= 500 && status !== 501) return lost(call, message, details)
-  return new InvalidRequest(message, details)
+  return Object.assign(new InvalidRequest(message, details), region && { region })
 }
 
 /** A random pause whose bound doubles with each failure, so that clients that failed together return apart. */

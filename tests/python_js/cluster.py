@@ -2,31 +2,11 @@
 
     cluster.py TROUPE COMMAND...    the program, and a shell command for each suite
 
-A suite finds the cluster in the variables of `from_env`, and a control server in TROUPE_TEST_CONTROL:
-
-    POST /kill             kills the first node with SIGKILL, once every suite has asked for that or has ended
-    POST /endpoint/FAULT   answers with the URL of a new endpoint that has a fault:
-        dead         refuses connections
-        silent       accepts connections, and never answers
-        refuse       answers the first write with 503 and `x-troupe-applied: no`
-        lose         passes the first write on, and closes the connection instead of answering
-        bad-gateway  passes the first write on, and answers 502
-        lose-all     does what `lose` does, to every write
-        lose-deny    does what `lose` does, and answers every later write with 403
-        deny         answers every write with 403
-        slow         answers the first write with 429, for a second
-        lose-stop    does what `bad-gateway` does, and answers every later write with 429, for an hour
-        garble       passes the first write on, and answers 200 with HTML
-        trace        answers 400 to a write without `traceparent`, and rewrites that header in the others
-        repeat       sends every write to the node twice, and passes the second answer on
-        compress     compresses JSON answers if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`
-        limit        answers 414 to a URL, and 431 to a header, of more than 2,048 bytes
-    POST /cut/PORT         breaks the event streams that are open through the endpoint with this port
-
-All endpoints but the first two are proxies before the second node. They pass polls and event streams on.
+A suite finds the cluster in the variables of `from_env`, and in TROUPE_TEST_CONTROL the control server of proxy.py, whose
+endpoints are before the second node. There `POST /kill` kills the first node with SIGKILL, once every suite has asked for
+that or has ended.
 """
 
-import gzip
 import http.client
 import json
 import os
@@ -40,14 +20,13 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from urllib.parse import parse_qs, urlsplit
+
+import proxy
 
 BUCKET = "clients"
 START_SECONDS_MAX = 180
 SUITE_SECONDS_MAX = 600
-LINE_BYTES_MAX = 2048
 CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST"], "AllowedHeader": ["*"]}]
 
 
@@ -111,152 +90,10 @@ class Cluster:
         return "\n\n".join("\n".join(tail) for tail in lines)
 
 
-class Handler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True
-
-    def body(self) -> bytes:
-        if "transfer-encoding" not in self.headers:
-            return self.rfile.read(int(self.headers.get("content-length", 0)))
-        body = b""
-        while size := int(self.rfile.readline(), 16):
-            body += self.rfile.read(size + 2)[:-2]
-        self.rfile.readline()
-        return body
-
-    def begin(self, status: int, headers: list, framing: tuple[str, str]) -> None:
-        self.send_response_only(status)
-        for name, value in headers:
-            if name.lower() not in ("content-length", "transfer-encoding"):
-                self.send_header(name, value)
-        self.send_header(*framing)
-        self.end_headers()
-
-    def answer(self, status: int, headers: list, body: bytes = b"") -> None:
-        self.begin(status, headers, ("content-length", str(len(body))))
-        self.wfile.write(body)
-
-    def handle(self) -> None:
-        # Suites cancel calls and end watches.
-        with suppress(ConnectionError):
-            super().handle()
-
-
-OPEN_TO_PAGES = [("access-control-allow-origin", "*"), ("access-control-expose-headers", "*")]
-LASTING_FAULTS = ("lose-all", "deny", "stop", "repeat", "trace")
-NEXT_FAULT = {"lose-deny": "deny", "lose-stop": "stop", **{fault: fault for fault in LASTING_FAULTS}}
-
-
-class FaultyProxy(Handler):
-    def relay(self) -> None:
-        body, fault = self.body(), self.fault()
-        if fault == "refuse":
-            return self.answer(503, [*OPEN_TO_PAGES, ("x-troupe-applied", "no")])
-        if fault == "deny":
-            return self.answer(403, OPEN_TO_PAGES)
-        if fault in ("slow", "stop"):
-            return self.answer(429, [*OPEN_TO_PAGES, ("retry-after", "1" if fault == "slow" else "3600")])
-        if fault == "trace":
-            if "traceparent" not in self.headers:
-                return self.answer(400, OPEN_TO_PAGES)
-            self.headers.replace_header("traceparent", f"{self.headers['traceparent'][:36]}{secrets.token_hex(8)}-01")
-        if fault == "limit" and len(self.path) > LINE_BYTES_MAX:
-            return self.answer(414, OPEN_TO_PAGES)
-        if fault == "limit" and any(len(value) > LINE_BYTES_MAX for value in self.headers.values()):
-            return self.answer(431, OPEN_TO_PAGES)
-        with closing(http.client.HTTPConnection("127.0.0.1", self.server.node_port)) as node:
-            response = self.forward(node, body)
-            if response.headers.get_content_type() == "text/event-stream":
-                return self.stream(response)
-            content = response.read()
-            if fault == "repeat":
-                response = self.forward(node, body)
-                content = response.read()
-        if fault in ("lose", "lose-all", "lose-deny"):
-            self.close_connection = True
-        elif fault == "garble":
-            self.answer(200, OPEN_TO_PAGES, b"<html>")
-        elif fault in ("bad-gateway", "lose-stop"):
-            self.answer(502, OPEN_TO_PAGES, b"<h1>Bad Gateway</h1>")
-        elif fault == "compress":
-            self.answer_compressed(response, content)
-        else:
-            self.answer(response.status, response.getheaders(), content)
-
-    do_GET = do_PUT = do_DELETE = do_POST = do_OPTIONS = relay
-
-    def fault(self) -> str | None:
-        """The fault that this request meets."""
-        if self.server.fault in ("compress", "limit"):
-            return self.server.fault
-        keywords = parse_qs(urlsplit(self.path).query, keep_blank_values=True).keys()
-        if self.command in ("GET", "OPTIONS") or keywords & {"search", "watch", "poll_range"}:
-            return None
-        fault, self.server.fault = self.server.fault, NEXT_FAULT.get(self.server.fault)
-        return fault
-
-    def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
-        headers = {name: value for name, value in self.headers.items() if name.lower() != "transfer-encoding"}
-        node.request(self.command, self.path, body, headers)
-        return node.getresponse()
-
-    def stream(self, response: http.client.HTTPResponse) -> None:
-        self.close_connection = True
-        self.server.streams.append(self.connection)
-        self.begin(response.status, response.getheaders(), ("transfer-encoding", "chunked"))
-        with suppress(http.client.IncompleteRead):
-            while chunk := response.read1():
-                self.wfile.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
-            self.wfile.write(b"0\r\n\r\n")
-
-    def answer_compressed(self, response: http.client.HTTPResponse, content: bytes) -> None:
-        headers = [(name, value) for name, value in response.getheaders() if name.lower() != "etag"]
-        if etag := response.headers["etag"]:
-            headers.append(("etag", f'W/{etag[:-1]}-gzip"'))
-        is_json = response.headers.get_content_type() == "application/json"
-        if content and is_json and "gzip" in self.headers.get("accept-encoding", ""):
-            headers.append(("content-encoding", "gzip"))
-            content = gzip.compress(content)
-        self.answer(response.status, headers, content)
-
-
-class Control(Handler):
-    def do_POST(self) -> None:
-        action, _, argument = self.path[1:].partition("/")
-        self.answer(200, OPEN_TO_PAGES, (getattr(self, action)(argument) or "").encode())
-
-    def kill(self, _: str) -> None:
+class Control(proxy.Control):
+    def kill(self) -> None:
         self.server.arrived.set()
         self.server.killed.wait()
-
-    def endpoint(self, fault: str) -> str:
-        cluster = self.server.cluster
-        if fault == "dead":
-            port = cluster.reserve_port()
-        elif fault == "silent":
-            port = cluster.cleanup.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
-        else:
-            streams = []
-            port = serve(FaultyProxy, fault=fault, node_port=cluster.k2v_ports[1], streams=streams)
-            self.server.streams[port] = streams
-        return f"http://127.0.0.1:{port}"
-
-    def cut(self, port: str) -> None:
-        for connection in list(self.server.streams[int(port)]):
-            with suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
-
-
-class Server(ThreadingHTTPServer):
-    # A suite may open a hundred watches at once.
-    request_queue_size = 512
-
-
-def serve(handler: type[Handler], **state) -> int:
-    server = Server(("127.0.0.1", 0), handler)
-    vars(server).update(state)
-    threading.Thread(target=server.serve_forever, args=(None,), daemon=True).start()
-    return server.server_port
 
 
 def end_group(suite: subprocess.Popen) -> None:
@@ -265,9 +102,10 @@ def end_group(suite: subprocess.Popen) -> None:
 
 
 def run_suite(command: str, cluster: Cluster, arrived: threading.Event, killed: threading.Event) -> bool:
-    control = serve(Control, cluster=cluster, arrived=arrived, killed=killed, streams={})
+    control = proxy.serve(Control, node=f"127.0.0.1:{cluster.k2v_ports[1]}", arrived=arrived, killed=killed).server_port
     environment = {
         **os.environ,
+        "K2V_URL": "",
         "K2V_ENDPOINT": ",".join(f"http://127.0.0.1:{port}" for port in cluster.k2v_ports),
         "K2V_BUCKET": BUCKET,
         "AWS_REGION": "garage",

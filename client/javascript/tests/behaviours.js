@@ -7,7 +7,8 @@ import { Conflict, Denied, InvalidRequest, LockLost, LockTimeout, OutcomeUnknown
 /** @typedef {import('troupe-k2v').Item} Item */
 /** @typedef {AsyncGenerator<import('troupe-k2v').Change, void>} Watch */
 /** @typedef {{ bucket: string, endpoints: string[], credentials: import('troupe-k2v').Credentials }} Options */
-/** @typedef {{ options: Options, control: string, naughtyKeys: string[], isBrowser: boolean }} Cluster */
+/** @typedef {{ endpoints: string[], get: string, incr: string, insert?: string }} Fault */
+/** @typedef {{ options: Options, control: string, naughtyKeys: string[], faults: Fault[], isBrowser: boolean }} Cluster */
 
 const RACERS = 4
 
@@ -44,7 +45,7 @@ class Fixture {
    * @param {Partial<import('troupe-k2v').BucketOptions>} options
    */
   async behind(fault, options = {}) {
-    const spare = ['dead', 'silent'].includes(fault) ? [this.cluster.options.endpoints[2]] : []
+    const spare = fault === 'dead' ? [this.cluster.options.endpoints[2]] : []
     return this.open({ endpoints: [...(await this.faulty([fault])), ...spare], ...options }).partition(this.key)
   }
 }
@@ -473,12 +474,12 @@ const behaviours = {
 
   async slow_down_is_awaited_at_the_same_node(fixture) {
     await (await fixture.behind('slow')).insert('a', '1')
-    const slowed = fixture.open({ endpoints: await fixture.faulty(['slow', 'deny']) })
+    const slowed = fixture.open({ endpoints: await fixture.faulty(['slow', 'silent']) })
     equal(await slowed.partition(fixture.key).incr('a'), 2)
   },
 
   async slow_down_beyond_the_deadline_is_an_error(fixture) {
-    const slowed = await fixture.behind('lose-stop')
+    const slowed = await fixture.behind('bad-gateway,stop+')
     await fails(OutcomeUnknown, () => slowed.incr('n'))
     await fails(SlowDown, () => slowed.incr('n'))
     equal((await fails(SlowDown, () => slowed.insert('a', '1'))).retryAfter, 3600)
@@ -489,7 +490,7 @@ const behaviours = {
   },
 
   async request_can_be_followed(fixture) {
-    const traced = await fixture.behind('trace', { traceparent: () => `00-${'a'.repeat(32)}-b7ad6b7169203331-01` })
+    const traced = await fixture.behind('trace+', { traceparent: () => `00-${'a'.repeat(32)}-b7ad6b7169203331-01` })
     await traced.create('a', '1')
     const { message, requestId } = await fails(PreconditionFailed, () => traced.create('a', '2'))
     equal(message.endsWith(`[request ${requestId}]`), true)
@@ -545,7 +546,7 @@ const behaviours = {
 
   async refusal_after_a_lost_answer_is_unknown(fixture) {
     // A browser would hide a closed connection by sending the request again. There a 502 is the loss, and this endpoint only denies.
-    const [endpoint] = await fixture.faulty(['lose-deny'])
+    const [endpoint] = await fixture.faulty(['lose,deny+'])
     if (fixture.cluster.isBrowser) await fixture.open({ endpoints: endpoint }).partition(fixture.key).incr('other').catch(() => {})
     const endpoints = [...(await fixture.faulty(fixture.cluster.isBrowser ? ['bad-gateway'] : [])), endpoint]
     await fails(OutcomeUnknown, () => fixture.open({ endpoints }).partition(fixture.key).incr('n'))
@@ -555,7 +556,7 @@ const behaviours = {
   async update_stops_at_an_unknown_outcome(fixture) {
     let calls = 0
     const { token } = await fixture.items.get('n')
-    const lossy = await fixture.behind('lose-all', { deadline: 1500 })
+    const lossy = await fixture.behind('lose+', { deadline: 1500 })
     await fails(OutcomeUnknown, () => lossy.update('n', (item) => (calls++, increment(item))))
     equal([calls, (await fixture.items.poll('n', token))?.json()], [1, 1])
   },
@@ -608,21 +609,21 @@ const behaviours = {
   },
 
   async write_repeated_by_a_proxy_is_applied_once(fixture) {
-    const items = await fixture.behind('repeat')
+    const items = await fixture.behind('repeat+')
     await items.create('n', 0)
     equal(await items.incr('n'), 1)
     equal((await fixture.items.get('n')).json(), 1)
   },
 
   async etag_survives_a_compressing_proxy(fixture) {
-    const items = await fixture.behind('compress')
+    const items = await fixture.behind('all:compress+')
     const { etag } = await items.create('n', 0)
     equal((await items.get('n')).etag, etag)
     equal(await items.update('n', increment), 1)
   },
 
   async watch_of_many_partitions_resumes(fixture) {
-    const [endpoint] = await fixture.faulty(['limit'])
+    const [endpoint] = await fixture.faulty(['all:limit+'])
     const keys = range(64).map((index) => `${fixture.key}/${index}`)
     const watch = fixture.open({ endpoints: endpoint }).watch(keys)
     await untilReady(watch)
@@ -674,6 +675,100 @@ const behaviours = {
 }
 
 /**
+ * These take seconds, so they run only before the kill.
+ * @type {typeof behaviours}
+ */
+const waitingBehaviours = {
+  async faults_have_the_listed_outcomes(fixture) {
+    const { faults, isBrowser } = fixture.cluster
+    /** @type {(fault: Fault, call: 'get' | 'incr' | 'insert') => Promise<void>} */
+    const check = async (fault, call) => {
+      // A browser sends a request again if its connection closes.
+      if (!fault[call] || (isBrowser && call === 'insert' && ['reset', 'lose'].includes(fault.endpoints[0]))) return
+      const endpoints = await fixture.faulty(fault.endpoints)
+      const items = fixture.open({ endpoints, timeout: 3_600_000, deadline: 600_000 }).partition(fixture.key)
+      const name = `${call} ${fault.endpoints}`
+      const calls = { get: () => items.get('a'), incr: () => items.incr(name), insert: () => items.insert(name, 1) }
+      const outcome = await calls[call]().then(() => 'ok', (error) => (error instanceof OutcomeUnknown ? 'unknown' : `${error}`))
+      equal([name, outcome], [name, fault[call]])
+      if (outcome === 'ok' && call !== 'get') equal([name, (await fixture.items.get(name)).json()], [name, 1])
+    }
+    await Promise.all(faults.flatMap((fault) => [check(fault, 'get'), check(fault, 'incr'), check(fault, 'insert')]))
+  },
+
+  async nearest_endpoint_is_preferred(fixture) {
+    const [far, near] = await fixture.faulty(['all:far+', 'pass'])
+    const items = fixture.open({ endpoints: [far, near] }).partition(fixture.key)
+    for (const [script, preferred] of [['pass', near], ['all:refuse+', far], ['pass', near]]) {
+      await fixture.control(`/script/${new URL(near).port}/${script}`)
+      while (!(await items.presign('a')).startsWith(`${preferred}/`)) await items.get('a')
+    }
+  },
+
+  async endless_waits_outlast_an_outage(fixture) {
+    /** @type {string[]} */
+    const reports = []
+    const options = { lease: 600, onInterruption: (/** @type {Error} */ error) => reports.push(error.name) }
+    await new Queue(fixture.items).put('v')
+    const queue = new Queue(await fixture.behind('unavailable,full,full,pass,full,deny'), options)
+    await fails(Denied, async () => {
+      for await (const job of queue.jobs()) equal(await job.ack(), false)
+    })
+    equal(reports.splice(0), ['OutcomeUnknown', 'Unavailable', 'Unavailable'])
+    equal(await new Lock(await fixture.behind('unavailable,full,full'), 'lock', options).hold(() => reports.length), 2)
+  },
+
+  async iterated_job_is_renewed({ items }) {
+    // A busy machine may delay a renewal beyond the lease, so the lease grows until it is kept.
+    for (const lease of [1, 4, 16]) {
+      const queue = new Queue(items, { lease })
+      await queue.put('slow')
+      const jobs = queue.jobs()
+      await jobs.next()
+      const [stolen] = await queue.take({ wait: lease + 0.25 })
+      await jobs.return()
+      if (!stolen) return equal((await queue.take({ wait: 60 }))[0].attempts, 2)
+      await stolen.ack()
+    }
+    throw new Error('the lease is not renewed')
+  },
+
+  async crashing_job_spares_its_batch({ kv, key, items }) {
+    for (const maxAttempts of [1, 2]) {
+      const deadLetter = kv.partition(`${key}/${maxAttempts}`)
+      const queue = new Queue(items, { lease: 600, maxAttempts, deadLetter })
+      await items.transact(['a', 'crash', 'b'].map((name) => ({ sortKey: name, enqueue: name })))
+      for (let jobs; (jobs = await queue.take({ limit: 9 })).length; ) {
+        const crashes = jobs.some(({ name }) => name === 'crash')
+        await items.transact(jobs.map(({ sortKey }) => (crashes ? { sortKey, requeue: true } : { sortKey, delete: true })))
+      }
+      equal((await collect(deadLetter.items())).map((item) => item.text()), ['crash'])
+    }
+  },
+
+  async queue_is_counted({ kv, key, items }) {
+    const deadLetter = kv.partition(`${key}/dead`)
+    const queue = new Queue(items, { lease: 600, maxAttempts: 9, deadLetter })
+    equal(await queue.stats(), { due: 0, delayed: 0, leased: 0, dead: 0, oldestAge: 0 })
+    await items.setMany({ state: '', '~job/none': '' })
+    await items.transact(range(7).map(() => ({ sortKey: 'j', enqueue: '' })))
+    const [extended, retried] = await queue.take({ limit: 4 })
+    equal([await extended.extend(), await retried.retry({ delay: 600 })], [true, true])
+    await queue.put('', { delay: 600 })
+    await new Queue(deadLetter).put('')
+    const { oldestAge, ...counts } = await queue.stats()
+    equal([counts, 0 < oldestAge && oldestAge < 600], [{ due: 3, delayed: 2, leased: 3, dead: 1 }, true])
+  },
+
+  async url_opens_the_bucket_in_any_region({ key, cluster: { options } }) {
+    const { accessKeyId, secretAccessKey } = options.credentials
+    const hosts = options.endpoints.map((endpoint) => new URL(endpoint).host)
+    const kv = new Bucket({ url: `k2v://${accessKeyId}:${secretAccessKey}@${hosts}/${options.bucket}?region=eu-west-1` })
+    equal(await kv.partition(key).incr('n'), 1)
+  },
+}
+
+/**
  * Counts and watches through the first node while it is killed.
  * @param {Fixture} fixture
  */
@@ -700,8 +795,8 @@ async function killNode(fixture) {
  * @returns {[string, () => Promise<void>][]}
  */
 export function suite(cluster) {
-  /** @type {(phase: string) => [string, () => Promise<void>][]} */
-  const all = (phase) => Object.entries(behaviours).map(([name, test]) => [`${name} (${phase})`, () => test(new Fixture(cluster))])
+  /** @type {(phase: string, tests: typeof behaviours) => [string, () => Promise<void>][]} */
+  const all = (phase, tests) => Object.entries(tests).map(([name, test]) => [`${name} (${phase})`, () => test(new Fixture(cluster))])
   /** @type {ReturnType<typeof killNode> | undefined} */
   let kill
   const killed = () => (kill ??= killNode(new Fixture(cluster)))
@@ -714,17 +809,10 @@ export function suite(cluster) {
       equal((await killed()).interruptions > 0, true)
     },
   }
-  const silent = async () => {
-    const fixture = new Fixture(cluster)
-    const [plain, identified] = [await fixture.behind('silent'), await fixture.behind('silent', { deadline: 20_000 })]
-    await Promise.all([plain.insert('a', '1'), identified.incr('b')])
-    equal(await texts(fixture.items, 'ab'), ['1', '1'])
-  }
   return [
-    ...all('three nodes'),
-    ['writes get past a silent endpoint', silent],
+    ...all('three nodes', { ...behaviours, ...waitingBehaviours }),
     ...Object.entries(duringKill),
-    ...all('first node killed'),
+    ...all('first node killed', behaviours),
   ]
 }
 

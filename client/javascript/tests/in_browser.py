@@ -35,6 +35,7 @@ cluster = {
     "options": options,
     "control": os.environ["TROUPE_TEST_CONTROL"],
     "naughtyKeys": naughty_keys,
+    "faults": json.loads((ROOT / "tests/vectors/faults.json").read_bytes()),
     "isBrowser": True,
 }
 

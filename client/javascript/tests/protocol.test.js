@@ -4,7 +4,9 @@ import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { readFileSync, readdirSync } from 'node:fs'
 import { createServer } from 'node:net'
+import { env } from 'node:process'
 import { test } from 'node:test'
+import { inspect } from 'node:util'
 import { Bucket, Denied, InvalidRequest, Lock, LockLost, OutcomeUnknown, Signer, Unavailable } from 'troupe-k2v'
 
 const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
@@ -46,6 +48,37 @@ test('signatures are those of the vectors', async () => {
     if (context.sign_body) headers['x-amz-content-sha256'] = bodyHash
     const { authorization } = await signer.headers(method, path, query, headers, bodyHash)
     assert.equal(authorization.slice(-64), file('header-signature.txt'), name)
+  }
+})
+
+test('connection URLs are those of the vectors', async () => {
+  const now = Date.now
+  Date.now = () => 2e12
+  // What a client sends until it has failed at every endpoint.
+  const requests = async (kv) => {
+    const sent = new Set()
+    const answer = ({ href }, { headers }) => (sent.add(`${href} ${headers.authorization}`), new Response('', { status: 503 }))
+    await answeredBy(answer, () => assert.rejects(kv.partition('p').get('a'), Unavailable))
+    return [...sent]
+  }
+  const random = Math.random
+  Math.random = () => 0
+  try {
+    for (const { url, endpoint, keyId, secret, bucket, region, sessionToken } of JSON.parse(readFileSync(new URL('../urls.json', VECTORS), 'utf8'))) {
+      if (!endpoint) {
+        assert.throws(() => new Bucket({ url }), (error) => /must look like/.test(error.message) && !inspect(error).includes('hush'), url)
+        continue
+      }
+      Object.assign(env, { K2V_URL: url, K2V_BUCKET: 'other', AWS_REGION: 'eu-west-1', AWS_SESSION_TOKEN: 'foreign' })
+      const credentials = { accessKeyId: keyId, secretAccessKey: secret, sessionToken }
+      const expected = new Bucket({ endpoints: endpoint, bucket: bucket ?? 'other', region, credentials })
+      assert.deepEqual(await requests(Bucket.fromEnv()), await requests(expected), url)
+      assert.ok(!inspect(Bucket.fromEnv()).includes('hush'))
+    }
+  } finally {
+    Object.assign(Date, { now })
+    Object.assign(Math, { random })
+    for (const name of ['K2V_URL', 'AWS_SESSION_TOKEN']) delete env[name]
   }
 })
 

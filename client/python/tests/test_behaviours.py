@@ -9,6 +9,9 @@ import itertools
 import json
 import multiprocessing
 import os
+import signal
+import subprocess
+import sys
 import threading
 import time
 import unittest
@@ -32,6 +35,7 @@ T = TypeVar("T")
 ENDPOINTS = os.environ["K2V_ENDPOINT"].split(",")
 KEY = Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
 NAUGHTY_KEYS: list[str] = json.loads((Path(__file__).parents[3] / "tests/python_js/naughty-keys.json").read_bytes())
+FAULTS: list[dict[str, Any]] = json.loads((Path(__file__).parents[3] / "tests/vectors/faults.json").read_bytes())
 RACERS = 4
 
 PLAIN = request.build_opener(request.ProxyHandler({}))
@@ -133,7 +137,7 @@ class ClusterTest(unittest.TestCase):
 
     def behind(self, fault: str, **options: Any) -> k2v.Partition:
         """The test's partition, through an endpoint with a fault. A sound one follows if that never answers."""
-        spare = [ENDPOINTS[2]] if fault in ("dead", "silent") else []
+        spare = [ENDPOINTS[2]] if fault == "dead" else []
         return self.open([control(f"/endpoint/{fault}"), *spare], **options)[self.key]
 
     def make(self, kind: type[T], *args: Any, **options: Any) -> T:
@@ -508,11 +512,11 @@ class Behaviours(ClusterTest):
 
     def test_slow_down_is_awaited_at_the_same_node(self) -> None:
         self.behind("slow").insert("a", "1")
-        slowed = self.open([control("/endpoint/slow"), control("/endpoint/deny")])
+        slowed = self.open([control("/endpoint/slow"), control("/endpoint/silent")])
         self.assertEqual(slowed[self.key].incr("a"), 2)
 
     def test_slow_down_beyond_the_deadline_is_an_error(self) -> None:
-        slowed = self.behind("lose-stop")
+        slowed = self.behind("bad-gateway,stop+")
         self.assertRaises(k2v.OutcomeUnknown, slowed.incr, "n")
         self.assertRaises(k2v.SlowDown, slowed.incr, "n")
         with self.assertRaises(k2v.SlowDown) as refusal:
@@ -523,7 +527,7 @@ class Behaviours(ClusterTest):
         self.assertEqual(self.behind("garble").incr("n"), 1)
 
     def test_request_can_be_followed(self) -> None:
-        traced = self.behind("trace", traceparent=lambda: f"00-{self.key}-b7ad6b7169203331-01")
+        traced = self.behind("trace+", traceparent=lambda: f"00-{self.key}-b7ad6b7169203331-01")
         traced.create("a", "1")
         with self.assertRaises(k2v.PreconditionFailed) as refusal:
             traced.create("a", "2")
@@ -554,8 +558,8 @@ class Behaviours(ClusterTest):
             self.assertEqual(self.items.get("a").text(), fault)
             self.assertRaises(k2v.OutcomeUnknown, self.behind(fault).insert, "b", "2")
         # The attempts after the first are certainly not applied, but the first is.
-        lossy = self.open([control(f"/endpoint/{fault}") for fault in ["lose"] + ["dead"] * 4])
-        self.assertRaises(k2v.OutcomeUnknown, lossy[self.key].insert, "c", "3", token=self.items.get("c").token)
+        lossy = self.behind("lose,refuse+")
+        self.assertRaises(k2v.OutcomeUnknown, lossy.insert, "c", "3", token=self.items.get("c").token)
 
     def test_lost_answer_is_applied_once(self) -> None:
         for fault in ("lose", "bad-gateway"):
@@ -571,7 +575,7 @@ class Behaviours(ClusterTest):
         self.assertEqual(lossy[self.key].incr("n"), 1)
 
     def test_refusal_after_a_lost_answer_is_unknown(self) -> None:
-        self.assertRaises(k2v.OutcomeUnknown, self.behind("lose-deny").incr, "n")
+        self.assertRaises(k2v.OutcomeUnknown, self.behind("lose,deny+").incr, "n")
         self.assertEqual(self.items.get("n").json(), 1)
 
     def test_update_stops_at_an_unknown_outcome(self) -> None:
@@ -582,7 +586,7 @@ class Behaviours(ClusterTest):
             seen.append(item.json(0))
             return increment(item)
 
-        self.assertRaises(k2v.OutcomeUnknown, self.behind("lose-all", deadline=1).update, "n", change)
+        self.assertRaises(k2v.OutcomeUnknown, self.behind("lose+", deadline=1).update, "n", change)
         self.items.poll("n", missing.token)
         self.assertEqual((seen, self.items.get("n").json()), ([0], 1))
 
@@ -670,17 +674,17 @@ class Behaviours(ClusterTest):
         self.assertTrue(deleted is not None and not deleted.exists)
 
     def test_write_repeated_by_a_proxy_is_applied_once(self) -> None:
-        items = self.behind("repeat")
+        items = self.behind("repeat+")
         items.create("n", 0)
         self.assertEqual((items.incr("n"), items.update("n", increment), items.pop("n").json()), (1, 2, 2))
 
     def test_etag_survives_a_compressing_proxy(self) -> None:
-        items = self.behind("compress")
+        items = self.behind("all:compress+")
         items.replace("n", 1, etag=items.set("n", 0).etag)
         self.assertEqual(items.update("n", increment), 2)
 
     def test_watch_of_many_partitions_resumes(self) -> None:
-        endpoint, keys = control("/endpoint/limit"), [f"{self.key}/{n}" for n in range(64)]
+        endpoint, keys = control("/endpoint/all:limit+"), [f"{self.key}/{n}" for n in range(64)]
         self.kv.write(Write(key, "a", "1") for key in keys)
         with closing(self.open([endpoint]).watch(keys)) as watch:
             self.assertEqual(len(until_ready(watch)), 64)
@@ -739,7 +743,118 @@ class Behaviours(ClusterTest):
         self.assertEqual(asyncio.run(cancel_and_read()), list(range(120)))
 
 
-class Phase1Blocking(Behaviours):
+WORKER = """
+import asyncio, sys, troupe_k2v as k2v
+def work(job):
+    print("started", flush=True)
+    input()
+def blocking():
+    for job in k2v.Queue(k2v.Bucket.from_env()[sys.argv[1]]):
+        work(job)
+        job.ack()
+async def concurrent():
+    async for job in k2v.AsyncQueue(k2v.AsyncBucket.from_env()[sys.argv[1]]):
+        work(job)
+        await job.ack()
+asyncio.run(concurrent()) if sys.argv[2] == "True" else blocking()
+"""
+
+
+class WaitingBehaviours(Behaviours):
+    """These take seconds, so they run only before the kill."""
+
+    def test_faults_have_the_listed_outcomes(self) -> None:
+        def check(fault: dict[str, Any], call: str) -> None:
+            endpoints = [control(f"/endpoint/{script}") for script in fault["endpoints"]]
+            items, name = self.open(endpoints, timeout=3600, deadline=600)[self.key], f"{call} {fault}"
+            arguments = (name, 1) if call == "insert" else (name,)
+            try:
+                getattr(items, call)(*arguments)
+            except k2v.OutcomeUnknown:
+                return self.assertEqual(fault[call], "unknown", name)
+            self.assertEqual((fault[call], self.items.get(name).json()), ("ok", None if call == "get" else 1), name)
+
+        cases = [(fault, call) for fault in FAULTS for call in ("get", "incr", "insert") if call in fault]
+        with ThreadPoolExecutor(len(cases)) as pool:
+            list(pool.map(check, *zip(*cases, strict=True)))
+
+    def test_nearest_endpoint_is_preferred(self) -> None:
+        far, near = control("/endpoint/all:far+"), control("/endpoint/pass")
+        items = self.open([far, near])[self.key]
+        for script, preferred in (("pass", near), ("all:refuse+", far), ("pass", near)):
+            control(f"/script/{near.rpartition(':')[2]}/{script}")
+            while not items.presign("a").startswith(f"{preferred}/"):
+                items.get("a")
+
+    def test_endless_waits_outlast_an_outage(self) -> None:
+        reports: list[k2v.K2VError] = []
+        self.make(k2v.Queue).put("v")
+        self.items = self.behind("unavailable,full,full,pass,full,deny")
+        with self.assertRaises(k2v.Denied):
+            for job in self.make(k2v.Queue, lease=600, on_interruption=reports.append):
+                self.assertFalse(job.ack())
+        self.assertEqual([type(error) for error in reports], [k2v.OutcomeUnknown, k2v.Unavailable, k2v.Unavailable])
+        self.items = self.behind("unavailable,full,full")
+        with self.assertLogs("troupe_k2v") as log, self.make(k2v.Lock, "lock").hold():
+            self.assertEqual(len(log.records), 2)
+
+    def test_iterated_job_is_renewed(self) -> None:
+        # A busy machine may delay a renewal beyond the lease, so the lease grows until it is kept.
+        for seconds in (1, 4, 16):
+            queue = self.make(k2v.Queue, lease=seconds)
+            queue.put("slow")
+            for _ in queue:
+                stolen = queue.take(wait=seconds + 0.25)
+                break
+            if not stolen:
+                return self.assertEqual(queue.take(wait=60)[0].attempts, 2)
+            stolen[0].ack()
+        self.fail("the lease is not renewed")
+
+    def test_sigterm_lets_the_running_job_finish(self) -> None:
+        self.items.transact([Op.enqueue("first"), Op.enqueue("second")])
+        command = [sys.executable, "-c", WORKER, self.key, str(self.is_asyncio)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
+            self.assertEqual(worker.stdout and worker.stdout.readline(), b"started\n")
+            worker.terminate()
+            self.assertEqual((worker.communicate(b"\n")[0], worker.returncode), (b"", -signal.SIGTERM))
+        self.assertEqual((self.make(k2v.Queue).take()[0].text(), len(list(self.items.keys()))), ("second", 1))
+
+    def test_crashing_job_spares_its_batch(self) -> None:
+        for max_attempts in (1, 2):
+            dead = self.kv[f"{self.key}/{max_attempts}"]
+            queue = self.make(k2v.Queue, lease=600, max_attempts=max_attempts, dead_letter=dead)
+            self.items.transact(Op.enqueue(name) for name in ("a", "crash", "b"))
+            while jobs := queue.take(limit=9):
+                crashes = any(job.text() == "crash" for job in jobs)
+                self.items.transact([Op.requeue(job.sort_key) if crashes else Op.delete(job.sort_key) for job in jobs])
+            self.assertEqual([item.text() for item in dead.items()], ["crash"])
+
+    def test_queue_is_counted(self) -> None:
+        dead = self.kv[self.key + "/dead"]
+        queue = self.make(k2v.Queue, lease=600, max_attempts=9, dead_letter=dead)
+        self.assertEqual(queue.stats(), k2v.QueueStats(0, 0, 0, 0, 0))
+        self.items.transact([Op.set("state", ""), Op.set("~job/none", ""), *(Op.enqueue("") for _ in range(7))])
+        extended, retried, *_ = queue.take(limit=4)
+        self.assertTrue(extended.extend() and retried.retry(600))
+        queue.put("", delay=600)
+        dead.transact([Op.enqueue("")])
+        stats = queue.stats()
+        self.assertEqual((stats.due, stats.delayed, stats.leased, stats.dead), (3, 2, 3, 1))
+        self.assertTrue(0 < stats.oldest_age < 600)
+
+    def test_url_opens_the_bucket_in_any_region(self) -> None:
+        hosts = ",".join(ENDPOINTS).replace("http://", "")
+        url = f"k2v://{KEY.access_key_id}:{KEY.secret_access_key}@{hosts}/{self.kv.name}?region=eu-west-1"
+        foreign = {"K2V_ENDPOINT": "nowhere", "K2V_BUCKET": "x", "AWS_ACCESS_KEY_ID": "x", "AWS_SESSION_TOKEN": "x"}
+        for number, variables in enumerate([{"K2V_URL": url, **foreign}, {"AWS_REGION": "eu-west-1"}], 1):
+            with mock.patch.dict(os.environ, variables):
+                kv = Awaiting(AsyncBucket.from_env()) if self.is_asyncio else Bucket.from_env()
+            with closing(kv):
+                self.assertEqual(kv[self.key].incr("n"), number)
+
+
+class Phase1Blocking(WaitingBehaviours):
     def test_forked_processes_have_their_own_connections(self) -> None:
         self.kv.write(Write(self.key, str(n), n) for n in range(RACERS))
         other = AsyncBucket(os.environ["K2V_BUCKET"], ENDPOINTS, KEY)
@@ -783,13 +898,8 @@ class Phase1Blocking(Behaviours):
             for is_asyncio in (False, True):
                 self.assertFalse(self.open(is_asyncio=is_asyncio)[self.key].get("a").exists)
 
-    def test_silent_endpoint_leaves_time_for_the_next(self) -> None:
-        self.assertEqual(self.behind("silent", deadline=10).incr("n"), 1)
-        self.behind("silent").insert("a", "1")
-        self.assertEqual(self.items.get("a").text(), "1")
 
-
-class Phase1Asyncio(Behaviours):
+class Phase1Asyncio(WaitingBehaviours):
     is_asyncio = True
 
 
@@ -863,4 +973,4 @@ class Phase3Asyncio(Behaviours):
     is_asyncio = True
 
 
-del Behaviours
+del Behaviours, WaitingBehaviours

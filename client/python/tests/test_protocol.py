@@ -12,6 +12,7 @@ import subprocess
 import tempfile
 import threading
 import time
+import traceback
 import unittest
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -214,8 +215,22 @@ class Protocol(unittest.TestCase):
         wrong_name = k2v.Bucket("b", url.replace("127.0.0.1", "localhost"), KEY, tls=trust)
         self.assertRaisesRegex(k2v.Unavailable, "mismatch", wrong_name["p"].take)
 
+    def test_connection_urls_are_those_of_the_vectors(self) -> None:
+        for vector in json.loads((VECTORS.parent / "urls.json").read_bytes()):
+            with self.subTest(vector["url"]), mock.patch.dict(os.environ, K2V_URL=vector["url"], K2V_BUCKET="other"):
+                if "endpoint" not in vector:
+                    with self.assertRaisesRegex(k2v.InvalidRequest, "must look like") as refusal:
+                        k2v.Bucket.from_url(vector["url"])
+                    self.assertNotIn("hush", "".join(traceback.format_exception(refusal.exception)))
+                    continue
+                kv = k2v.Bucket.from_url(vector["url"]) if vector["bucket"] else k2v.Bucket.from_env()
+                self.assertEqual((kv.name, kv._caller._region), (vector["bucket"] or "other", vector["region"]))
+                self.assertEqual(",".join(endpoint.origin for endpoint in kv._caller._endpoints), vector["endpoint"])
+                key = k2v.Credentials(vector["keyId"], vector["secret"], vector["sessionToken"])
+                self.assertEqual(kv._caller.credentials, key)
+
     def test_a_missing_variable_is_named(self) -> None:
-        with mock.patch.dict(os.environ, {"K2V_ENDPOINT": " "}):
+        with mock.patch.dict(os.environ, {"K2V_URL": "", "K2V_ENDPOINT": " "}):
             self.assertRaisesRegex(k2v.InvalidRequest, "K2V_ENDPOINT", k2v.Bucket.from_env)
 
     def test_a_condition_is_not_an_etag(self) -> None:

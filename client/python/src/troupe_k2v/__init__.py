@@ -17,6 +17,7 @@ from ._errors import (
     Unavailable,
 )
 from ._items import Change, Content, Item, ItemChanged, PartitionInfo, Ready, Reset, Value, Version, Write
+from ._queue import QueueStats
 from ._rate_limit import Verdict
 from ._signing import Credentials
 from ._transaction import Op, Result
@@ -54,6 +55,7 @@ __all__ = [
     "PartitionInfo",
     "PreconditionFailed",
     "Queue",
+    "QueueStats",
     "RateLimit",
     "Ready",
     "Reset",

@@ -12,9 +12,9 @@ from . import _bucket, _lock, _partition, _queue, _rate_limit
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._calls import Caller
-from ._effects import Admit, Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream
+from ._effects import Admit, Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream, Watchdog
 from ._errors import K2VError
-from ._signals import reraise_if_from_handler
+from ._signals import TERMINATION, reraise_if_from_handler
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -45,7 +45,7 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
                 is_admitted = False
                 line.release()
             try:
-                result = await _perform(effect)
+                result = await _perform(caller, effect)
             except OSError as error:
                 effect = operation.throw(error)
             else:
@@ -58,7 +58,7 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     return effect
 
 
-async def _perform(effect: Effect) -> object:
+async def _perform(caller: Caller, effect: Effect) -> object:
     loop = asyncio.get_running_loop()
     if isinstance(effect, Send):
         async with asyncio.timeout(effect.timeout):
@@ -66,13 +66,27 @@ async def _perform(effect: Effect) -> object:
     elif isinstance(effect, Receive):
         # `sock_recv` does not yield if data is waiting. A fast node would then keep all other tasks from running.
         await asyncio.sleep(0)
-        async with asyncio.timeout(effect.timeout):
-            return await loop.sock_recv(effect.socket, limits.CHUNK_BYTES)
+        async with asyncio.timeout(effect.timeout) as limit:
+            # Beside the read, because a cancelled `sock_recv` may lose data.
+            guard = effect.is_frozen and loop.create_task(_guard(caller, effect.is_frozen, limit))
+            try:
+                return await loop.sock_recv(effect.socket, limits.CHUNK_BYTES)
+            finally:
+                if guard:
+                    guard.cancel()
     elif isinstance(effect, Connect):
         return await _connect(loop, effect)
     elif isinstance(effect, Pause):
         await asyncio.sleep(effect.seconds)
     return None
+
+
+async def _guard(caller: Caller, is_frozen: Watchdog, limit: asyncio.Timeout) -> None:
+    while not limit.expired():
+        await asyncio.sleep(limits.SILENCE_MAX)
+        with closing(is_frozen()) as probes:
+            if await _run(caller, probes) and not limit.expired():
+                limit.reschedule(0)
 
 
 async def _connect(loop: asyncio.AbstractEventLoop, effect: Connect) -> socket.socket:
@@ -223,17 +237,31 @@ class AsyncJob(_queue.BaseJob):
 
 
 class AsyncQueue(_queue.BaseQueue[AsyncJob]):
-    """Jobs that are each delivered at least once. Iteration takes one at a time, and waits for more without end."""
+    """Jobs that are each delivered at least once. Iteration takes one at a time, and waits for more without end.
+
+    It renews the job in a task until the next is asked for. In the main thread, an unhandled SIGTERM waits for that.
+    """
 
     _partition_class, _job_class = AsyncPartition, AsyncJob
 
     put = as_method(_queue.put)
     take = as_method(_queue.BaseQueue[AsyncJob]._take)
+    stats = as_method(_queue.stats)
 
     async def __aiter__(self) -> AsyncIterator[AsyncJob]:
-        while True:
-            for job in await self.take(wait=limits.POLL_TIMEOUT):
-                yield job
+        async def keep(job: AsyncJob) -> None:
+            while True:
+                await asyncio.sleep(_queue.until_renewal(job))
+                await as_method(_queue.renew)(job)
+
+        while not TERMINATION.is_pending:
+            job = await as_method(_queue.BaseQueue[AsyncJob]._next)(self)
+            keeper = asyncio.create_task(keep(job))
+            try:
+                with TERMINATION.deferred():
+                    yield job
+            finally:
+                keeper.cancel()
 
 
 class AsyncRateLimit(_rate_limit.BaseRateLimit):

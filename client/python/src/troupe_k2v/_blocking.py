@@ -13,7 +13,7 @@ from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._effects import Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream
 from ._errors import K2VError
-from ._signals import reraise_if_from_handler
+from ._signals import TERMINATION, reraise_if_from_handler
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -42,13 +42,28 @@ def _perform(effect: Effect) -> object:
         effect.socket.settimeout(effect.timeout)
         effect.socket.sendall(effect.data)
     elif isinstance(effect, Receive):
-        effect.socket.settimeout(effect.timeout)
-        return effect.socket.recv(limits.CHUNK_BYTES)
+        return _receive(effect)
     elif isinstance(effect, Connect):
         return _connect(effect)
     elif isinstance(effect, Pause):
         time.sleep(effect.seconds)
     return None
+
+
+def _receive(effect: Receive) -> bytes:
+    time_left = effect.timeout
+    while effect.is_frozen and time_left > limits.SILENCE_MAX:
+        time_left -= limits.SILENCE_MAX
+        effect.socket.settimeout(limits.SILENCE_MAX)
+        try:
+            return effect.socket.recv(limits.CHUNK_BYTES)
+        except TimeoutError as error:
+            reraise_if_from_handler(error)
+            with closing(effect.is_frozen()) as probes:
+                if _run(probes):
+                    raise
+    effect.socket.settimeout(time_left)
+    return effect.socket.recv(limits.CHUNK_BYTES)
 
 
 def _connect(effect: Connect) -> socket.socket:
@@ -198,16 +213,30 @@ class Job(_queue.BaseJob):
 
 
 class Queue(_queue.BaseQueue[Job]):
-    """Jobs that are each delivered at least once. Iteration takes one at a time, and waits for more without end."""
+    """Jobs that are each delivered at least once. Iteration takes one at a time, and waits for more without end.
+
+    It renews the job in a thread until the next is asked for. In the main thread, an unhandled SIGTERM waits for that.
+    """
 
     _partition_class, _job_class = Partition, Job
 
     put = as_method(_queue.put)
     take = as_method(_queue.BaseQueue[Job]._take)
+    stats = as_method(_queue.stats)
 
     def __iter__(self) -> Iterator[Job]:
-        while True:
-            yield from self.take(wait=limits.POLL_TIMEOUT)
+        def keep(job: Job, done: threading.Event) -> None:
+            while not done.wait(_queue.until_renewal(job)):
+                as_method(_queue.renew)(job)
+
+        while not TERMINATION.is_pending:
+            job, done = as_method(_queue.BaseQueue[Job]._next)(self), threading.Event()
+            try:
+                threading.Thread(target=keep, args=(job, done), daemon=True).start()
+                with TERMINATION.deferred():
+                    yield job
+            finally:
+                done.set()
 
 
 class RateLimit(_rate_limit.BaseRateLimit):

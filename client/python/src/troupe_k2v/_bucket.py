@@ -3,9 +3,12 @@
 import json
 import math
 import os
+import re
 import ssl
 from collections.abc import Callable, Iterable, Sequence
-from typing import Self
+from contextlib import suppress
+from typing import Self, TypedDict, Unpack
+from urllib.parse import unquote_to_bytes
 
 from . import _arguments as arguments
 from . import _limits as limits
@@ -18,6 +21,19 @@ from ._items import Change, Item, PartitionInfo, Version, Write
 from ._paging import Pager
 from ._signing import Credentials, derive
 from ._watch import follow
+
+PART = r"(?:[^\s@/?#%]|%[0-9A-Fa-f]{2})"
+HOST = r"[\w.:\[\]-]+"
+URL = re.compile(rf"k2v(s?)://((?:(?!:){PART})+):({PART}+)@({HOST}(?:,{HOST})*)(?:/({PART}*))?(?:\?({PART}*))?")
+
+
+class Options(TypedDict, total=False):
+    """Those of a bucket's constructor."""
+
+    timeout: float
+    deadline: Duration
+    tls: ssl.SSLContext | None
+    traceparent: Callable[[], str | None] | None
 
 
 class BaseBucket:
@@ -47,23 +63,22 @@ class BaseBucket:
         self._caller = Caller(name, endpoints, credentials, region, timeout, deadline, tls, traceparent)
 
     @classmethod
-    def from_env(
-        cls,
-        name: str | Omitted = OMITTED,
-        *,
-        timeout: float = limits.TIMEOUT,
-        deadline: Duration = limits.DEADLINE,
-        tls: ssl.SSLContext | None = None,
-        traceparent: Callable[[], str | None] | None = None,
-    ) -> Self:
-        """The bucket `name`, or else `K2V_BUCKET`, with the other variables that `troupe dev` prints."""
-        endpoints = _required("K2V_ENDPOINT")
-        key = Credentials(
-            _required("AWS_ACCESS_KEY_ID"), _required("AWS_SECRET_ACCESS_KEY"), _optional("AWS_SESSION_TOKEN")
-        )
-        name = _required("K2V_BUCKET") if name is OMITTED else name
-        region = _optional("AWS_REGION") or "garage"
-        return cls(name, endpoints, key, region, timeout=timeout, deadline=deadline, tls=tls, traceparent=traceparent)
+    def from_url(cls, url: str, name: str | Omitted = OMITTED, **options: Unpack[Options]) -> Self:
+        """The bucket `name`, or else that of `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`. `k2vs://` is for TLS."""
+        bucket, endpoints, key, region = _parse_url(arguments.check("url", url, str))
+        return cls(bucket if name is OMITTED else name, endpoints, key, region, **options)
+
+    @classmethod
+    def from_env(cls, name: str | Omitted = OMITTED, **options: Unpack[Options]) -> Self:
+        """The bucket `name`, or else that of `K2V_URL` or `K2V_BUCKET`, by the variables that `troupe dev` prints."""
+        if url := _optional("K2V_URL"):
+            bucket, endpoints, key, region = _parse_url(url)
+        else:
+            bucket, endpoints, region = "", _required("K2V_ENDPOINT"), _optional("AWS_REGION") or "garage"
+            key = Credentials(
+                _required("AWS_ACCESS_KEY_ID"), _required("AWS_SECRET_ACCESS_KEY"), _optional("AWS_SESSION_TOKEN")
+            )
+        return cls((bucket or _required("K2V_BUCKET")) if name is OMITTED else name, endpoints, key, region, **options)
 
     def delegate(
         self,
@@ -199,6 +214,26 @@ def watch(
         if not scope["partitions"]:
             raise InvalidRequest("the list of partitions to watch must not be empty")
     return follow(self._caller, scope, since, on_interruption)
+
+
+def _parse_url(url: str) -> tuple[str, str, Credentials, str]:
+    """The bucket, the endpoints, the key and the region. The error has no cause, which would show the secret."""
+
+    def decode(part: str) -> str:
+        return unquote_to_bytes(part).decode()
+
+    with suppress(ValueError):
+        if match := URL.fullmatch(url.strip()):
+            tls, key_id, secret, hosts, bucket, query = match.groups("")
+            options = {name: decode(value) for name, value in (pair.split("=", 1) for pair in query.split("&") if pair)}
+            if options.keys() <= {"region", "session_token"} and all(options.values()):
+                key = Credentials(decode(key_id), decode(secret), options.get("session_token"))
+                endpoints = ",".join(f"http{tls}://{host}" for host in hosts.split(","))
+                return decode(bucket), endpoints, key, options.get("region", "garage")
+    raise InvalidRequest(
+        "K2V_URL must look like k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION, with k2vs for TLS: "
+        "percent-encode @ / ? # and % within a part"
+    )
 
 
 def _optional(variable: str) -> str | None:

@@ -3,6 +3,8 @@
 import enum
 import hashlib
 import json
+import logging
+import math
 import os
 import random
 import ssl
@@ -11,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
+from functools import partial
 from typing import TypeVar
 from urllib.parse import urlsplit
 
@@ -65,6 +68,9 @@ class Call:
     """For how many seconds an identified write is repeated, in place of the bucket's setting."""
 
 
+MOVABLE = (Safety.READ, Safety.IDENTIFIED_WRITE)
+"""The calls that leave a silent node. Others wait for their answer."""
+
 PROBE = Call("POST", Safety.READ, query={"search": ""}, body=b"[]")
 
 
@@ -81,6 +87,12 @@ class WrongClock(Denied):
     def __init__(self, message: str, server_time: float = 0) -> None:
         super().__init__(message, code="RequestTimeTooSkewed", status=403)
         self.server_time = server_time
+
+
+class WrongRegion(InvalidRequest):
+    """A node refused the region of a signature, and named its own."""
+
+    region = ""
 
 
 class Endpoint:
@@ -117,6 +129,29 @@ class Throttle:
         spread = backoff(self._refusals, limits.THROTTLE_SPREAD_BASE, min(spare, limits.BACKOFF_MAX))
         yield Pause(error.retry_after + spread.seconds)
         return True
+
+
+class Reporter:
+    """Receives the errors that a queue or a lock does not raise. By default it logs a warning."""
+
+    def __init__(self, callback: Callable[[K2VError], object] | None) -> None:
+        self.report = callback or partial(logging.getLogger("troupe_k2v").warning, "going on after an error: %s")
+        arguments.function("on_interruption", self.report)
+
+    def outlast(self, until: float, attempt: Callable[[], Steps[T]]) -> Steps[T]:
+        """Repeats `attempt` after each error that may pass before the monotonic clock shows `until`."""
+        failures = 0
+        while True:
+            try:
+                return (yield from attempt())
+            except (Unavailable, OutcomeUnknown) as error:
+                failures += 1
+                pause = backoff(failures, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
+                pause.seconds += getattr(error, "retry_after", 0)
+                if time.monotonic() + pause.seconds >= until:
+                    raise
+                self.report(error)
+            yield pause
 
 
 class Attempts:
@@ -170,7 +205,7 @@ class Attempts:
 
 
 class Caller:
-    """Makes the calls to one bucket. They stay with one endpoint until it fails, and then move to the next.
+    """Makes the calls to one bucket. They go to the nearest endpoint, and move to another if it fails or is silent.
 
     Threads share it without a lock: a race can only make a call try an endpoint once more.
     """
@@ -197,6 +232,8 @@ class Caller:
         if not self._endpoints:
             raise InvalidRequest("a bucket needs at least one endpoint")
         self._current = self._endpoints[0]
+        self._surveyed_at = math.inf
+        self._survey_pause = limits.SILENCE_MAX
         self._region = arguments.key("region", region)
         self._timeout = arguments.seconds("timeout", timeout)
         self._deadline = arguments.seconds("deadline", deadline)
@@ -258,6 +295,7 @@ class Caller:
     def avoid(self, endpoint: Endpoint) -> None:
         """Moves on from an endpoint that failed, unless another call has done so."""
         endpoint.answered_at = float("-inf")
+        self._survey_pause = limits.SILENCE_MAX
         if self._current is endpoint:
             self._current = self._endpoints[(self._endpoints.index(endpoint) + 1) % len(self._endpoints)]
 
@@ -273,16 +311,19 @@ class Caller:
         if not call.waits:
             # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
             yield Admit()
+        yield from self._survey()
         attempts, copy = Attempts(call, self._timeout, call.deadline or self._deadline), self._with_new_id(call)
         while True:
             endpoint = self._current
             try:
-                if call.safety is Safety.SINGLE_WRITE:
-                    yield from self._probe(endpoint)
+                endpoint = yield from self._endpoint_for(call, attempts)
                 try:
                     return (yield from attempt(endpoint, copy, attempts.timeout()))
                 except WrongClock as refusal:
                     self._clock_offset = self._date_offset = refusal.server_time - time.time()
+                except WrongRegion as refusal:
+                    self._region = refusal.region
+                    self._last_signer = Signer(self.credentials, self._region, self.now())
                 except InvalidRequest as refusal:
                     if attempts.was_received or refusal.code not in ("RequestIdTooNew", "RequestIdExpired"):
                         raise
@@ -312,13 +353,57 @@ class Caller:
         # The body of a batch is a list, which has no place for it.
         return replace(call, query={**call.query, "id": request_id})
 
-    def _probe(self, endpoint: Endpoint) -> Steps[None]:
-        """Raises `Unavailable` if the endpoint is silent. A write that was sent to it could not fail over any more."""
-        if len(self._endpoints) > 1 and time.monotonic() - endpoint.answered_at > limits.SILENCE_MAX:
-            with (yield from self._send(endpoint, PROBE, min(self._timeout, limits.CONNECT_TIMEOUT))) as connection:
-                answer = yield from _read(PROBE, connection)
-            if answer.status >= 500:
-                raise _refusal(PROBE, answer)
+    def _endpoint_for(self, call: Call, attempts: Attempts) -> Steps[Endpoint]:
+        """Probes first if the endpoint is untried, or if the call could not leave it while it is sent or afterwards."""
+        endpoint, is_movable = self._current, call.safety in MOVABLE
+        silence = time.monotonic() - endpoint.answered_at
+        can_leave = is_movable and len(call.body) <= limits.CHUNK_BYTES and silence < math.inf
+        if len(self._endpoints) == 1 or silence <= limits.SILENCE_MAX or can_leave:
+            return endpoint
+        timeout = min(limits.SILENCE_MAX * (attempts.failures + 1), limits.CONNECT_TIMEOUT, attempts.timeout())
+        answering = yield from self._find_answering(endpoint, timeout)
+        if not answering and not is_movable:
+            raise Unavailable(f"neither {endpoint.origin} nor another endpoint answers")
+        return answering or endpoint
+
+    def _is_frozen(self, endpoint: Endpoint, call: Call) -> Steps[bool]:
+        """Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is no reason."""
+        if time.monotonic() - endpoint.answered_at < (limits.POLL_SILENCE_MAX if call.waits else limits.SILENCE_MAX):
+            return False
+        return (yield from self._find_answering(endpoint, limits.SILENCE_MAX / 2)) not in (endpoint, None)
+
+    def _find_answering(self, first: Endpoint, timeout: float) -> Steps[Endpoint | None]:
+        for endpoint in dict.fromkeys([first, self._current, *self._endpoints]):
+            if (yield from self._answers(endpoint, timeout)):
+                if endpoint is not first:
+                    self.avoid(first)
+                    self._current = endpoint
+                return endpoint
+        return None
+
+    def _survey(self) -> Steps[None]:
+        """Now and then, moves to an endpoint that is nearer, or as near and earlier in the list."""
+        current, now = self._current, time.monotonic()
+        self._surveyed_at = min(self._surveyed_at, now)
+        if len(self._endpoints) == 1 or now < self._surveyed_at + self._survey_pause:
+            return
+        self._surveyed_at = now
+        self._survey_pause = min(self._survey_pause * 2, limits.SURVEY_PAUSE_MAX)
+        if (yield from self._find_answering(current, limits.SILENCE_MAX / 2)) is not current:
+            return
+        round_trip = time.monotonic() - now
+        for index, endpoint in enumerate(self._endpoints):
+            timeout = round_trip + limits.NEARER_BY * (1 if index < self._endpoints.index(current) else -1)
+            if endpoint is not current and timeout > 0 and (yield from self._answers(endpoint, timeout)):
+                self._current = endpoint
+                return
+
+    def _answers(self, endpoint: Endpoint, timeout: float) -> Steps[bool]:
+        try:
+            with (yield from self._send(endpoint, PROBE, min(self._timeout, timeout))) as connection:
+                return not is_transient(_refusal(PROBE, (yield from _read(PROBE, connection))))
+        except K2VError as error:
+            return not is_transient(error)
 
     def _send(self, endpoint: Endpoint, call: Call, timeout: float) -> Steps[Connection]:
         """Returns a connection on which the head of the answer has arrived."""
@@ -335,10 +420,12 @@ class Caller:
         if isinstance(parent, str) and parent.isascii() and parent.isprintable():
             headers["traceparent"] = parent
         try:
-            connection = yield from endpoint.pool.acquire(min(self._timeout, limits.CONNECT_TIMEOUT))
+            connection = yield from endpoint.pool.acquire(min(self._timeout, timeout, limits.CONNECT_TIMEOUT))
         except OSError as error:
             reraise_if_from_handler(error)
             raise Unavailable(f"could not connect to {endpoint.origin}: {error!r}") from error
+        may_move = len(self._endpoints) > 1 and call.safety in MOVABLE and call is not PROBE
+        connection.is_frozen = partial(self._is_frozen, endpoint, call) if may_move else None
         try:
             yield from connection.request(call.method, target, headers, call.body, timeout)
         except BaseException as error:
@@ -448,6 +535,10 @@ def _classify(call: Call, answer: Answer) -> K2VError:
         ]
         if status == 403 and code == "RequestTimeTooSkewed" and 0 < body.get("serverTime", 0) < limits.SERVER_TIME_MAX:
             return WrongClock(message, body["serverTime"])
+        if status == 400 and code == "AuthorizationHeaderMalformed" and body.get("region"):
+            refusal = WrongRegion(message, code=code, status=status)
+            refusal.region = str(body["region"])
+            return refusal
     except (ValueError, LookupError, TypeError, RecursionError) as error:
         reraise_if_from_handler(error)
         # A proxy's error page.

@@ -5,7 +5,7 @@ Every operation is a generator that never waits: it yields effects, and is resum
 cancelled closes the generator, which gives up its connection without waiting.
 """
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from socket import socket
 from typing import Any, Generic, TypeAlias, TypeVar
@@ -37,6 +37,7 @@ class Receive:
 
     socket: socket
     timeout: float
+    is_frozen: "Watchdog | None" = None
 
 
 @dataclass(slots=True)
@@ -63,6 +64,9 @@ Effect: TypeAlias = Connect | Send | Receive | Admit | Pause
 
 Steps: TypeAlias = Generator[Effect, Any, T]
 """An operation with one result."""
+
+Watchdog: TypeAlias = Callable[[], Steps[bool]]
+"""Runs after each `SILENCE_MAX` of a `Receive`, which times out at once if the result is true."""
 
 Stream: TypeAlias = Generator[Effect | Emit[T], Any, None]
 """An operation with many results."""

@@ -17,7 +17,7 @@ from contextlib import suppress
 import httptools
 
 from . import _limits as limits
-from ._effects import Connect, Receive, Send, Steps
+from ._effects import Connect, Receive, Send, Steps, Watchdog
 from ._errors import InvalidRequest
 from ._signals import reraise_if_from_handler
 
@@ -80,6 +80,7 @@ class Connection:
 
     def __init__(self, pool: Pool, tcp: socket.socket) -> None:
         self.response = Response()
+        self.is_frozen: Watchdog | None = None
         self._pool = pool
         self._socket = tcp
         self._tls: Tls | None = None
@@ -162,7 +163,7 @@ class Connection:
     def _receive(self) -> Steps[None]:
         if self._process != os.getpid():
             raise ConnectionError("the connection belongs to the process that this one was forked from")
-        data = yield Receive(self._socket, self._timeout)
+        data = yield Receive(self._socket, self._timeout, self.is_frozen)
         self._used_at = time.monotonic()
         if not data:
             self.response.feed_end()

@@ -25,7 +25,7 @@ LEASE = 30.0
 """How long a lock or a job stays with a holder that has died."""
 
 CONNECT_TIMEOUT = 3.0
-"""How long connecting may take, and a probe: long enough for one lost SYN."""
+"""How long connecting may take, and a probe at most: long enough for one lost SYN."""
 
 CALLS_MAX = 100
 """How many calls of an `AsyncBucket` are under way at once. Others wait in line. Watches and polls do not count.
@@ -61,7 +61,16 @@ THROTTLE_SPREAD_BASE = 0.5
 """A random time up to this is added to `Retry-After`, so that refused calls return apart. It doubles each time."""
 
 SILENCE_MAX = 1.0
-"""If one of several endpoints has not answered for this long, a write that cannot be repeated waits for a probe."""
+"""If one of several endpoints has not answered for this long, a probe shows whether its calls move to another."""
+
+POLL_SILENCE_MAX = 10.0
+"""The same during a poll, a watch or a waiting take, which are silent by design."""
+
+NEARER_BY = 0.01
+"""A later endpoint is preferred only if it answers this much sooner. A smaller difference is noise."""
+
+SURVEY_PAUSE_MAX = 30.0
+"""The pause between two searches for the nearest endpoint doubles from `SILENCE_MAX` up to this."""
 
 WATCH_SILENCE_MAX = 45.0
 """A watch reconnects if it receives nothing for this long, not even the comments that keep it alive."""

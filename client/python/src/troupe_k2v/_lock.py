@@ -3,15 +3,16 @@
 import math
 import os
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Generic, TypeVar
 
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Throttle, backoff
+from ._calls import Reporter, backoff
 from ._effects import Steps
-from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, SlowDown, Unavailable
+from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
 from ._partition import BasePartition, poll, transact
 from ._transaction import Op, Result, send
 
@@ -46,8 +47,16 @@ class BaseLock(Generic[L]):
     _partition_class: type[BasePartition]
     _lease_class: type[L]
 
-    def __init__(self, partition: BasePartition, name: str, *, lease: Duration = limits.LEASE) -> None:
-        """The lock is the item `name`. No request is made."""
+    def __init__(
+        self,
+        partition: BasePartition,
+        name: str,
+        *,
+        lease: Duration = limits.LEASE,
+        on_interruption: Callable[[K2VError], object] | None = None,
+    ) -> None:
+        """The lock is the item `name`. Errors that a wait outlasts go to `on_interruption`, or else to the log."""
+        self._reporter = Reporter(on_interruption)
         self._partition = arguments.check("partition", partition, self._partition_class)
         self._caller = partition._caller
         self._seconds = arguments.span("lease", lease)
@@ -60,6 +69,9 @@ class BaseLock(Generic[L]):
         A wait of 0 tries once.
         """
         until = math.inf if wait is OMITTED else time.monotonic() + arguments.seconds_or_zero("wait", wait)
+        return self._reporter.outlast(until, lambda: self._claim(until))
+
+    def _claim(self, until: float) -> Steps[L | None]:
         ops = [Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)]
         while True:
             asked_at, token = time.monotonic(), None
@@ -73,10 +85,6 @@ class BaseLock(Generic[L]):
                 if not refusal.failed:
                     raise
                 token = refusal.failed[0].token
-            except SlowDown as refusal:
-                if not (yield from Throttle(until).wait_out(refusal)):
-                    raise
-                continue
             if (remaining := until - time.monotonic()) <= 0:
                 return None
             if token:

@@ -2,19 +2,38 @@
 
 import base64
 import json
+import math
+import re
+import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._effects import Steps
-from ._errors import InvalidRequest, K2VError, PreconditionFailed
+from ._calls import Reporter
+from ._effects import Pause, Steps
+from ._errors import InvalidRequest, K2VError, OutcomeUnknown, PreconditionFailed, Unavailable
 from ._items import Value
-from ._partition import BasePartition, delete, take_until, transact
-from ._transaction import Op
+from ._partition import BasePartition, delete, key_pager, take_until, transact
+from ._transaction import Op, _op
+
+JOB_KEY = re.compile(r"~job/(\d{13})/\w+/\d+(L?)/")
+
+
+@dataclass(frozen=True)
+class QueueStats:
+    """How many jobs are in each state. `oldest_age` is for how many seconds the oldest has been due, or 0."""
+
+    due: int
+    delayed: int
+    leased: int
+    dead: int
+    oldest_age: float
 
 
 class BaseJob:
@@ -27,10 +46,13 @@ class BaseJob:
         self.attempts: int = entry["attempts"]
         """How often the job was taken, including this time."""
         self.sort_key: str = entry["sk"]
-        """Its key during this lease. `Op.delete(job.sort_key, condition="exists")` acknowledges it in a transaction."""
+        """`Op.delete(job.sort_key, condition="exists")` acknowledges it in a transaction. A renewal changes the key."""
         self._queue = queue
         self._partition: BasePartition = queue._partition
         self._caller = self._partition._caller
+        self._is_iterated = False
+        self._renew_at = time.monotonic() + queue._lease / 3
+        self._turn = threading.Lock()
 
     def text(self) -> str:
         """`value` decoded as UTF-8."""
@@ -60,12 +82,18 @@ class BaseQueue(Generic[J]):
         lease: Duration = limits.LEASE,
         max_attempts: int | Omitted = OMITTED,
         dead_letter: BasePartition | Omitted = OMITTED,
+        on_interruption: Callable[[K2VError], object] | None = None,
     ) -> None:
-        """A job that was delivered `max_attempts` times moves to the queue in `dead_letter`. No request is made."""
+        """A job that was delivered `max_attempts` times moves to the queue in `dead_letter`. No request is made.
+
+        Errors that a wait or an iterated job outlasts go to `on_interruption`, or else to the log.
+        """
+        self._reporter = Reporter(on_interruption)
         self._partition = arguments.check("partition", partition, self._partition_class)
         self._caller = partition._caller
         self._lease = arguments.delay("lease", lease)
         self._dead_letter = None
+        self._max_attempts = math.inf
         if (max_attempts is OMITTED) != (dead_letter is OMITTED):
             raise InvalidRequest("a queue takes both max_attempts and dead_letter, or neither")
         if dead_letter is not OMITTED:
@@ -78,31 +106,40 @@ class BaseQueue(Generic[J]):
         """Leases up to `limit` jobs (at most 1,000), in the order in which they became due.
 
         The list is empty only if none became due within `wait`. The leases of all its jobs run at once, and each
-        job spends an attempt, also if the worker never gets to it.
+        job spends an attempt. So one that was taken before, or has only one attempt, comes alone.
         """
-        query = {"lease": self._lease, "limit": arguments.count("limit", limit, least=1)}
+        arguments.count("limit", limit, least=1)
         until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
-        parse = partial(self._job_class, self)
+        return self._reporter.outlast(until, lambda: self._take_live(until, 1 if self._max_attempts == 1 else limit))
+
+    def _next(self) -> Steps[J]:
+        [job] = yield from self._reporter.outlast(math.inf, lambda: self._take_live(math.inf, 1))
+        job._is_iterated = True
+        return job
+
+    def _take_live(self, until: float, limit: int) -> Steps[list[J]]:
+        query, parse = {"lease": self._lease, "limit": limit}, partial(self._job_class, self)
         # The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
         stuck: str | None = None
         failure: K2VError | None = None
-        while jobs := (yield from take_until(self._partition, query, until, parse)):
-            if not self._dead_letter:
+        while (jobs := (yield from take_until(self._partition, query, until, parse))) and jobs[0].name != stuck:
+            if not self._dead_letter or jobs[0].attempts <= self._max_attempts:
                 return jobs
-            dead = [job for job in jobs if job.attempts > self._max_attempts]
-            is_at_end = any(job.name == stuck for job in dead)
             try:
-                yield from _move(dead, self._partition, self._dead_letter)
+                yield from _move(jobs[0], self._dead_letter)
             except K2VError as error:
                 if not failure:
-                    stuck, failure, until = dead[0].name, error, time.monotonic()
-            if live := [job for job in jobs if job.attempts <= self._max_attempts]:
-                return live
-            if is_at_end:
-                break
+                    stuck, failure, until = jobs[0].name, error, time.monotonic()
         if failure:
             raise failure
         return []
+
+
+def stats(self: BaseQueue[Any]) -> Steps[QueueStats]:
+    """Counts the jobs, with one request for each thousand. One that moves meanwhile may count twice, or not."""
+    counts, oldest_age = yield from _count(self._partition)
+    dead = (yield from _count(self._dead_letter))[0].total() if self._dead_letter else 0
+    return QueueStats(counts["due"], counts["delayed"], counts["leased"], dead, oldest_age)
 
 
 def put(self: BaseQueue[Any], value: Value, *, delay: Duration = 0) -> Steps[None]:
@@ -111,8 +148,8 @@ def put(self: BaseQueue[Any], value: Value, *, delay: Duration = 0) -> Steps[Non
 
 
 def ack(self: BaseJob) -> Steps[bool]:
-    """Deletes the job. Returns false if the lease has ended and another worker has taken it."""
-    return bool((yield from delete(self._partition, self.sort_key)))
+    """Deletes the job. Returns false if another worker has taken it, or if an iterated job meets an outage."""
+    return _settle(self, lambda: delete(self._partition, self.sort_key))
 
 
 def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
@@ -120,31 +157,86 @@ def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
 
     After its last attempt, the job moves to the dead letters at once.
     """
+
+    def give_up(dead_letter: BasePartition) -> Steps[bool]:
+        # The extension shows that no other worker has moved the job, and keeps them from it.
+        if is_held := (yield from _extend(self, self._queue._lease)):
+            yield from _move(self, dead_letter)
+        return is_held
+
     arguments.seconds_or_zero("delay", delay)
-    if not (dead_letter := self._queue._dead_letter) or self.attempts < self._queue._max_attempts:
-        return bool((yield from _requeue(self, delay)))
-    # The extension shows that no other worker has moved the job, and keeps them from it.
-    if is_held := (yield from extend(self)):
-        yield from _move([self], self._partition, dead_letter)
-    return is_held
+    if (dead_letter := self._queue._dead_letter) and self.attempts >= self._queue._max_attempts:
+        return _settle(self, lambda: give_up(dead_letter))
+    return _settle(self, lambda: _requeue(self, Op.requeue(self.sort_key, delay=delay)))
 
 
 def extend(self: BaseJob, lease: Duration | Omitted = OMITTED) -> Steps[bool]:
-    """Keeps the job for `lease` from now on, by default for the queue's. Returns false as `ack` does."""
-    sort_key = yield from _requeue(self, self._queue._lease if lease is OMITTED else arguments.delay("lease", lease))
+    """Keeps the job for `lease` from now on, by default for the queue's. Returns false if another worker has it."""
+    seconds = self._queue._lease if lease is OMITTED else arguments.delay("lease", lease)
+    return _in_turn(self, lambda: _extend(self, seconds))
+
+
+def until_renewal(self: BaseJob) -> float:
+    return min(self._renew_at - time.monotonic(), self._queue._lease / 3)
+
+
+def renew(self: BaseJob) -> Steps[None]:
+    """Extends the lease if a third of it has passed."""
+    try:
+        if until_renewal(self) <= 0:
+            yield from extend(self)
+    except K2VError as error:
+        self._renew_at = time.monotonic() + self._queue._lease / 10
+        self._queue._reporter.report(error)
+
+
+def _settle(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
+    try:
+        return (yield from _in_turn(self, steps))
+    except (Unavailable, OutcomeUnknown) as error:
+        if not self._is_iterated:
+            raise
+        self._queue._reporter.report(error)
+        return False
+
+
+def _in_turn(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
+    """A renewal changes the key that the next request needs. It may run in a thread or in a task."""
+    while not self._turn.acquire(blocking=False):
+        yield Pause(limits.UPDATE_BACKOFF_BASE)
+    try:
+        return bool((yield from steps()))
+    finally:
+        self._turn.release()
+
+
+def _extend(self: BaseJob, seconds: float) -> Steps[bool]:
+    renew_at = time.monotonic() + seconds / 3
+    sort_key = yield from _requeue(self, _op(self.sort_key, {"requeue": True, "lease": seconds}))
     self.sort_key = sort_key or self.sort_key
+    self._renew_at = renew_at if sort_key else math.inf
     return bool(sort_key)
 
 
-def _move(jobs: Sequence[BaseJob], source: BasePartition, target: BasePartition) -> Steps[None]:
+def _move(job: BaseJob, target: BasePartition) -> Steps[None]:
     """In this order, a crash doubles a job instead of losing it."""
-    yield from transact(target, [Op.enqueue(job.value, name=job.name) for job in jobs])
-    yield from transact(source, [Op.delete(job.sort_key) for job in jobs])
+    yield from transact(target, [Op.enqueue(job.value, name=job.name)])
+    yield from delete(job._partition, job.sort_key)
 
 
-def _requeue(self: BaseJob, delay: Duration) -> Steps[str | None]:
+def _requeue(self: BaseJob, op: Op) -> Steps[str | None]:
     try:
-        [result] = yield from transact(self._partition, [Op.requeue(self.sort_key, delay=delay)])
+        [result] = yield from transact(self._partition, [op])
     except PreconditionFailed:
         return None
     return result.sort_key
+
+
+def _count(partition: BasePartition) -> Steps[tuple[Counter[str], float]]:
+    pager, counts, oldest_age = key_pager(partition, {"prefix": "~job/"}), Counter[str](), 0.0
+    while page := (yield from pager.next_page()):
+        for job in filter(None, map(JOB_KEY.match, page)):
+            age = partition._caller.node_time() - int(job[1]) / 1000
+            counts["due" if age >= 0 else "leased" if job[2] else "delayed"] += 1
+            oldest_age = max(oldest_age, age)
+    return counts, oldest_age

@@ -1,7 +1,12 @@
 """A signal handler can raise anywhere. Its exception is for the caller, even if it looks like a network failure."""
 
 import inspect
+import os
+import signal
+import threading
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import FrameType
 
 
@@ -18,3 +23,42 @@ def reraise_if_from_handler(error: BaseException) -> None:
             values += variables[rest]
         if any(isinstance(value, FrameType) for value in values):
             raise error
+
+
+class Termination:
+    """Defers SIGTERM until the jobs of the main thread have ended, unless the program handles that signal itself.
+
+    A second one ends the process at once.
+    """
+
+    is_pending = False
+    _jobs = 0
+    _process = 0
+
+    @contextmanager
+    def deferred(self) -> Iterator[None]:
+        if threading.current_thread() is not threading.main_thread():
+            yield
+            return
+        if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not self.is_pending:
+            self._process = os.getpid()
+            signal.signal(signal.SIGTERM, self._on_signal)
+        self._jobs += 1
+        try:
+            yield
+        finally:
+            self._jobs -= 1
+            if not self._jobs and signal.getsignal(signal.SIGTERM) == self._on_signal:
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            if not self._jobs and self.is_pending:
+                signal.raise_signal(signal.SIGTERM)
+
+    def _on_signal(self, *_: object) -> None:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        self.is_pending = True
+        # A forked child inherits the handler, but has no job.
+        if self._process != os.getpid() or not self._jobs:
+            signal.raise_signal(signal.SIGTERM)
+
+
+TERMINATION = Termination()
