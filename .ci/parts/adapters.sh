@@ -22,7 +22,7 @@ adapters() {
     "$python" "$root/tests/python_js/cluster.py" "$built/debug/troupe" \
         "PYTHONPATH=django-suite $python -m pytest test_django.py" \
         "PYTHONPATH=limits-suite $python -m pytest test_limits.py"
-    suites=("$python -m pytest --capture=no test_langgraph.py test_key_value.py")
+    suites=("$python -m pytest --capture=no test_langgraph.py test_key_value.py test_urls.py")
     if provide redis-server; then
         suites+=("$python -B $root/examples/everyday/check.py")
     else

@@ -28,6 +28,7 @@ from ._namespace import Namespace, digest
 
 # Django makes a cache for each thread or task, and a session store for each request. They share the connections.
 _bucket_from_env = functools.cache(Bucket.from_env)
+_bucket_from_url = functools.cache(Bucket.from_url)
 
 _read, _write = as_method(Namespace.read), as_method(Namespace.write)
 _delete, _clear = as_method(Namespace.delete), as_method(Namespace.clear)
@@ -41,12 +42,18 @@ def _in_thread(name: str) -> Callable[..., Any]:
 
 
 class TroupeCache(BaseCache):
-    """Caches share their items, and a `clear`, only if they have the same `LOCATION` and `KEY_PREFIX`."""
+    """Caches share their items, and a `clear`, only if they have the same `LOCATION` and `KEY_PREFIX`.
+
+    `LOCATION` is a name, or a connection URL.
+    """
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
+        self._url = None
+        if isinstance(location, str) and location.startswith(("k2v://", "k2vs://")):
+            self._url, location = location, ""
         if not isinstance(location, str) or ":" in location or params.get("OPTIONS"):
-            raise ImproperlyConfigured("TroupeCache takes a name as LOCATION, and no OPTIONS: set TROUPE_BUCKET")
+            raise ImproperlyConfigured("TroupeCache takes a name or a URL as LOCATION, and no OPTIONS")
         self._location = location
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
@@ -121,13 +128,17 @@ class TroupeCache(BaseCache):
     aincr, aget_many, aset_many, adelete_many = map(_in_thread, ("incr", "get_many", "set_many", "delete_many"))
 
     @property
+    def _bucket(self) -> Bucket:
+        return _bucket_from_url(self._url) if self._url else _bucket()
+
+    @property
     def _items(self) -> Namespace:
         """Not made in `__init__`: every management command makes the caches, also where there are no credentials."""
-        return Namespace(_bucket(), "django-cache", self._location, str(self.key_prefix))
+        return Namespace(self._bucket, "django-cache", self._location, str(self.key_prefix))
 
     def _locate(self, key: str, version: int | None) -> tuple[Partition, str]:
         partition, sort_key = self._items.locate(self.make_and_validate_key(key, version))
-        return _bucket()[partition.key], sort_key
+        return self._bucket[partition.key], sort_key
 
     def _seconds(self, timeout: Any) -> Any:
         return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout

@@ -13,7 +13,8 @@ import hashlib
 import itertools
 import json
 from collections.abc import AsyncIterator, Iterator, Sequence
-from typing import Any
+from contextlib import contextmanager
+from typing import Any, Self
 
 from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import (
@@ -45,6 +46,13 @@ class TroupeSaver(BaseCheckpointSaver[int]):
         super().__init__(serde=serde)
         self._bucket = Bucket.from_env() if bucket is OMITTED else check("bucket", bucket, Bucket)
         self._prefix = path("langgraph", check("name", name, str))
+
+    @classmethod
+    @contextmanager
+    def from_conn_string(cls, url: str, **options: Any) -> Iterator[Self]:
+        """A saver in the bucket of a connection URL, which is closed after the block."""
+        with Bucket.from_url(url) as bucket:
+            yield cls(bucket, **options)
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         thread, namespace = self._locate(config)

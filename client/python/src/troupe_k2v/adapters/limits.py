@@ -37,8 +37,10 @@ class _Operations(TimestampedSlidingWindow):
     ) -> None:
         super().__init__(uri, wrap_exceptions)  # type: ignore[call-arg]  # The next class is a `Storage`.
         name = uri.partition("://")[2]
+        if (url := uri.removeprefix("async+")).startswith("k2v") and bucket is OMITTED:
+            name, bucket = "", Bucket.from_url(url)
         if set(name) & set(":@?"):
-            raise ConfigurationError("troupe:// takes a name, not an address: set K2V_ENDPOINT, or the option `bucket`")
+            raise ConfigurationError("troupe:// takes a name, not an address: use k2v://, K2V_URL or K2V_ENDPOINT")
         bucket = Bucket.from_env() if bucket is OMITTED else check("bucket", bucket, BaseBucket)
         self._items, self._caller = Namespace(bucket, "limits", name), bucket._caller
 
@@ -113,7 +115,7 @@ class _Operations(TimestampedSlidingWindow):
 
 
 class TroupeStorage(_Operations, storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport):
-    STORAGE_SCHEME = ["troupe"]
+    STORAGE_SCHEME = ["troupe", "k2v", "k2vs"]
 
     incr = _blocking.as_method(_Operations._incr)
     get = _blocking.as_method(_Operations._get)
@@ -129,7 +131,7 @@ class TroupeStorage(_Operations, storage.Storage, storage.MovingWindowSupport, s
 
 
 class AsyncTroupeStorage(_Operations, aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounterSupport):
-    STORAGE_SCHEME = ["async+troupe"]
+    STORAGE_SCHEME = ["async+troupe", "async+k2v", "async+k2vs"]
 
     incr = _asyncio.as_method(_Operations._incr)
     get = _asyncio.as_method(_Operations._get)
