@@ -30,19 +30,26 @@ _MISS = object()
 
 # Django makes a cache for each thread or task, and a session store for each request. They share the connections.
 _bucket_from_env = functools.cache(Bucket.from_env)
+_bucket_from_url = functools.cache(Bucket.from_url)
 
 _read, _write = as_method(Namespace.read), as_method(Namespace.write)
 _delete, _clear = as_method(Namespace.delete), as_method(Namespace.clear)
 
 
 class TroupeCache(BaseCache):
-    """Caches share their items, and a `clear`, only if they have the same `LOCATION` and `KEY_PREFIX`."""
+    """Caches share their items, and a `clear`, only if they have the same `LOCATION` and `KEY_PREFIX`.
+
+    `LOCATION` is a name, or a connection URL.
+    """
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
+        self._url = None
+        if isinstance(location, str) and location.startswith(("k2v://", "k2vs://")):
+            self._url, location = location, ""
         self._location, self._options = location, {**CACHE_OPTIONS, **params.get("OPTIONS", {})}
         if not isinstance(location, str) or ":" in location or len(self._options) > len(CACHE_OPTIONS):
-            rule = f"TroupeCache takes a name as LOCATION, and as OPTIONS only {' and '.join(CACHE_OPTIONS)}"
+            rule = f"TroupeCache takes a name or a URL as LOCATION, and as OPTIONS only {' and '.join(CACHE_OPTIONS)}"
             raise ImproperlyConfigured(f"{rule}: set TROUPE_BUCKET")
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
@@ -123,13 +130,18 @@ class TroupeCache(BaseCache):
     aincr, aget_many, aset_many, adelete_many = map(_in_thread, ("incr", "get_many", "set_many", "delete_many"))
 
     @property
+    def _bucket(self) -> Bucket:
+        deadline = self._options["DEADLINE"]
+        return with_deadline(_bucket_from_url(self._url), deadline) if self._url else _bucket(deadline)
+
+    @property
     def _items(self) -> Namespace:
         """Not made in `__init__`: every management command makes the caches, also where there are no credentials."""
-        return Namespace(_bucket(self._options["DEADLINE"]), "django-cache", self._location, str(self.key_prefix))
+        return Namespace(self._bucket, "django-cache", self._location, str(self.key_prefix))
 
     @property
     def _partition(self) -> Partition:
-        return _bucket(self._options["DEADLINE"])[self._items.partition.key]
+        return self._bucket[self._items.partition.key]
 
     def _sort_key(self, key: str, version: int | None) -> str:
         return sort_key(self.make_and_validate_key(key, version))

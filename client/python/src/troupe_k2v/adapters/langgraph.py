@@ -17,7 +17,8 @@ import os
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from typing import Any
+from contextlib import contextmanager
+from typing import Any, Self
 
 from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import (
@@ -67,6 +68,13 @@ class TroupeSaver(BaseCheckpointSaver[str]):
         self._bucket = Bucket.from_env() if bucket is OMITTED else check("bucket", bucket, Bucket)
         self._prefix = path("langgraph", check("name", name, str))
         self._period = None if expires_in is OMITTED else span("expires_in", expires_in) / 2
+
+    @classmethod
+    @contextmanager
+    def from_conn_string(cls, url: str, **options: Any) -> Iterator[Self]:
+        """A saver in the bucket of a connection URL, which is closed after the block."""
+        with Bucket.from_url(url) as bucket:
+            yield cls(bucket, **options)
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         thread, namespace = self._locate(config)

@@ -42,8 +42,10 @@ class _Operations(TimestampedSlidingWindow):
     ) -> None:
         super().__init__(uri, wrap_exceptions)  # type: ignore[call-arg]  # The next class is a `Storage`.
         name = uri.partition("://")[2]
+        if (url := uri.removeprefix("async+")).startswith("k2v") and bucket is OMITTED:
+            name, bucket = "", Bucket.from_url(url)
         if set(name) & set(":@?"):
-            raise ConfigurationError("troupe:// takes a name, not an address: set K2V_ENDPOINT, or the option `bucket`")
+            raise ConfigurationError("troupe:// takes a name, not an address: use k2v://, K2V_URL or K2V_ENDPOINT")
         bucket = Bucket.from_env() if bucket is OMITTED else check("bucket", bucket, BaseBucket)
         bucket = with_deadline(bucket, deadline)
         self._caller = bucket._caller
@@ -143,12 +145,12 @@ def _methods(as_method: Any) -> dict[str, Any]:
 
 
 class TroupeStorage(_Operations, storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport):
-    STORAGE_SCHEME = ["troupe"]
+    STORAGE_SCHEME = ["troupe", "k2v", "k2vs"]
     vars().update(_methods(_blocking.as_method))
 
 
 class AsyncTroupeStorage(_Operations, aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounterSupport):
-    STORAGE_SCHEME = ["async+troupe"]
+    STORAGE_SCHEME = ["async+troupe", "async+k2v", "async+k2vs"]
     vars().update(_methods(_asyncio.as_method))
 
 
