@@ -216,6 +216,8 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
         ("AWS_REGION", node.map(|node| &node.region)),
         ("AWS_ENDPOINT_URL", node.and_then(|node| node.s3_endpoint.as_ref())),
         ("K2V_ENDPOINT", node.and_then(|node| node.k2v_endpoint.as_ref())),
+        // Clients would prefer the URL of another key, if the shell has one.
+        ("K2V_URL", Some(&String::new())),
     ];
     let set = || variables.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?.as_str())));
     let text = set().map(|(name, value)| format!("{name}={}", quoted(value))).collect::<Vec<_>>().join("\n");
@@ -272,8 +274,9 @@ fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
         _ => "HOST:PORT".to_owned(),
     };
     let scheme = if k2v.is_some_and(|k2v| k2v.tls.is_some()) { "https" } else { "http" };
+    let public = config.and_then(|config| config.public.k2v_endpoint.clone());
     let url = ConnectionUrl {
-        endpoint: format!("{scheme}://{host}"),
+        endpoint: public.unwrap_or_else(|| format!("{scheme}://{host}")),
         region: k2v.map_or("garage", |k2v| &k2v.region).to_owned(),
         key_id: key.access_key_id.clone(),
         secret: key.secret_access_key.clone().unwrap_or_default(),

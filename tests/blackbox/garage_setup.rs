@@ -95,8 +95,8 @@ fn a_key_and_the_public_endpoints_reach_a_shell_and_the_admin_api() {
 
     let lines = node.cli.run(&["key", "export-env", "imported"]);
     assert!(lines.starts_with("AWS_ACCESS_KEY_ID=app-key-1\n") && lines.contains("=https://k2v.example\n"));
-    let names = "$AWS_SECRET_ACCESS_KEY $AWS_DEFAULT_REGION $AWS_REGION $AWS_ENDPOINT_URL $K2V_ENDPOINT";
-    let shell = Command::new("sh").args(["-c", &format!("{lines}printf %s \"{names}\"")]).output().unwrap();
+    let names = "$AWS_SECRET_ACCESS_KEY $AWS_DEFAULT_REGION $AWS_REGION $AWS_ENDPOINT_URL $K2V_ENDPOINT$K2V_URL";
+    let shell = Command::new("sh").args(["-c", &format!("K2V_URL=stale\n{lines}printf %s \"{names}\"")]).output().unwrap();
     assert_eq!(
         shell.stdout,
         format!("{SECRET} garage garage https://s3.example https://k2v.example").as_bytes()
