@@ -78,7 +78,7 @@ pub(super) fn print(text: &str) -> io::Result<()> {
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = plain();
     table.set_header(head.to_vec());
-    table.add_rows(rows);
+    table.add_rows(rows.into_iter().map(|row| row.iter().map(|cell| harmless(cell)).collect::<Vec<_>>()));
     trimmed(&table)
 }
 
@@ -86,8 +86,16 @@ pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
 pub(super) fn fields(rows: &[(&str, String)]) -> String {
     let mut table = plain();
     let head = |name: &str| if name.is_empty() { String::new() } else { format!("{name}:") };
-    table.add_rows(rows.iter().map(|(name, value)| vec![head(name), value.clone()]));
+    table.add_rows(rows.iter().map(|(name, value)| vec![head(name), harmless(value)]));
     trimmed(&table)
+}
+
+/// Escapes what would command a terminal or reverse the text, because other callers chose much of what tables show.
+fn harmless(cell: &str) -> String {
+    let is_command = |c: char| {
+        (c.is_control() && c != '\n') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    cell.chars().map(|c| if is_command(c) { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 
 fn plain() -> Table {
@@ -127,6 +135,14 @@ fn ask(question: &str, answers: &mut impl BufRead, out: &mut impl Write) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_cell_commands_the_terminal() {
+        let cell = "é\u{1b}[2J\r\u{9b}\u{202e}".to_owned();
+        for text in [table(&["Name"], [vec![cell.clone()]]), fields(&[("Name", cell)])] {
+            assert!(text.ends_with(r"é\u{1b}[2J\r\u{9b}\u{202e}"), "{text}");
+        }
+    }
 
     #[test]
     fn only_yes_confirms() {

@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
 use troupe_base::clock::{WallMs, monotonic_now};
-use troupe_control::{AdminToken, AdminTokenId, Command};
+use troupe_control::{AdminToken, AdminTokenId, Command, FreeText};
 
 const NAME_DEFAULT: &str = "Unnamed token";
 
@@ -80,7 +80,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     call.audit.note("id", id.to_string());
     let secret_token = format!("{id}.{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten();
-    let scope = asked.scope.unwrap_or_else(|| vec!["*".to_owned()]);
+    let scope = checked_scope(asked.scope)?.unwrap_or_else(|| vec!["*".to_owned()]);
     let command = Command::CreateAdminToken {
         id,
         secret_sha256: Sha256::digest(&secret_token).into(),
@@ -97,7 +97,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateAdminTokenRequestBody = call.body()?;
     let name = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
-    let scope = asked.scope;
+    let scope = checked_scope(asked.scope)?;
     call.change(admin, Command::UpdateAdminToken { id, name, expires_ms, scope }).await?;
     json(&info_by_id(admin, id, call.now)?)
 }
@@ -108,6 +108,16 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     call.audit.note("descendants", descendants(admin, id));
     call.change(admin, Command::DeleteAdminToken { id, with_descendants }).await?;
     json(&())
+}
+
+/// A scope may name calls of newer servers, but it is printed like any name.
+fn checked_scope(scope: Option<Vec<String>>) -> Result<Option<Vec<String>>, AdminError> {
+    scope
+        .iter()
+        .flatten()
+        .filter(|name| !name.is_empty())
+        .try_for_each(|name| name.parse::<FreeText>().map(drop))?;
+    Ok(scope)
 }
 
 fn descendants(admin: &Admin, of: AdminTokenId) -> Vec<String> {
