@@ -7,7 +7,7 @@ import { Bucket, Denied } from 'troupe-k2v'
 const LIMITS = { requestsPerSecond: 20, bytesPerSecond: 50_000, storedBytes: 200_000 }
 
 const kv = Bucket.fromEnv()
-/** The hash of each user's present link. A user who has never signed out has no item. */
+/** The hash of each user's present link, and the folder of the notes. A user who has never signed out has no item. */
 const links = kv.partition('u/links')
 const { K2V_ENDPOINT: endpoints, AWS_REGION: region, PORT: port = 8080 } = process.env
 const folder = new URL('public/', import.meta.url)
@@ -20,29 +20,35 @@ function parseLink(header) {
   const [link, id] = /^(Bearer [\w-]{32,})(?:\.[\w-]{32,})?$/.exec(header) ?? []
   if (!link) throw new Denied('The link is incomplete.')
   const [user, hash] = [id, link].map((text) => createHash('sha256').update(text).digest('hex').slice(0, 32))
-  return { user, hash, prefix: `u/${user}/` }
+  return { user, hash }
 }
 
-function checkLink(item, ...candidates) {
-  if (!candidates.some(({ user, hash }) => hash === (item.text() ?? user))) throw new Denied('The link was signed out.')
+/** The folder of the user's notes, if one of the links is the present one. */
+function folderOf(item, ...candidates) {
+  const [hash, folder] = item.text()?.split(' ') ?? [candidates[0].user, candidates[0].user]
+  if (!candidates.some((link) => link.hash === hash)) throw new Denied('The link was signed out.')
+  return folder
 }
 
 async function session(link) {
-  const { user, prefix } = link
-  // Issued before the check, so that a sign-out in between revokes them.
+  const prefix = `u/${folderOf(await links.get(link.user), link)}/`
+  // Issued before the last check, so that a sign-out in between revokes them.
   const credentials = await kv.delegate({ expiresIn: 3600, prefix, write: true, ...LIMITS })
-  checkLink(await links.get(user), link)
+  folderOf(await links.get(link.user), link)
   return { endpoints, region, bucket: kv.name, prefix, credentials }
 }
 
 /** The old link gets no more credentials, and then those that it has are revoked. A repetition does no harm. */
 async function signOut(old, link) {
   if (old.user !== link.user) throw new Denied('The links are of different notebooks.')
+  const folder = folderOf(await links.get(link.user), old, link)
+  // Anybody can have an empty notebook. It moves to a new folder, which needs no revocation.
+  const { done: isEmpty } = await kv.partitions({ prefix: `u/${folder}/`, limit: 1 }).next()
   await links.update(link.user, (item) => {
-    checkLink(item, old, link)
-    return link.hash
+    folderOf(item, old, link)
+    return `${link.hash} ${isEmpty ? link.hash : folder}`
   })
-  await kv.revoke(link.prefix)
+  if (!isEmpty) await kv.revoke(`u/${folder}/`)
 }
 
 async function answer({ url, headers }) {
