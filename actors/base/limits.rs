@@ -223,8 +223,8 @@ pub const TAKE_PAUSE_MS: [u64; 2] = [10, 10_000];
 /// The longest delay or lease of a job, in milliseconds: ten years. A longer one is a date by mistake. Beyond it: 400.
 pub const JOB_DELAY_MS_MAX: u64 = 3650 * 86_400_000;
 
-/// Moving a job leaves a tombstone. Moves may take a bucket to this multiple of its quota, so that a full queue can still be
-/// worked off. Beyond it: `QuotaExceeded`.
+/// Moving a job leaves a tombstone. Moves may use this multiple of a quota, so that a queue can still be worked off when new
+/// jobs are refused. Beyond it: `QuotaExceeded`.
 pub const JOB_QUOTA_FACTOR: u64 = 4;
 
 /// A user's moves leave free what the others do not use of a common quota, divided by this. Beyond it: `QuotaExceeded`.
@@ -244,9 +244,12 @@ pub const REQUEST_ID_AHEAD_MS_MAX: u64 = 5 * 60_000;
 /// The users of a key leave its share of a ledger divided by this to the key's own credentials.
 pub const KEY_RESERVE_DIVISOR: u64 = 16;
 
-/// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`], half of them for outcomes with values. Beyond
-/// it: 429 for new requests with an id.
-pub const OUTCOME_BYTES_MAX: u64 = 16 << 30;
+/// Bytes of each kind of outcomes that one leader records within [`OUTCOME_KEPT_MS`]. Beyond it: 429 for new requests with
+/// an id.
+pub const OUTCOME_BYTES_MAX: u64 = 8 << 30;
+
+/// What a leader records of each kind however little space is free. A full store refuses outcomes itself, with 507.
+pub const OUTCOME_BYTES_MIN: u64 = 4 << 20;
 
 /// Bytes of outcomes that a key may hold for each free one. A single key gets 7 MB or 50,000 small requests a second.
 pub const OUTCOME_BYTES_PER_FREE: u64 = 3;
@@ -254,9 +257,6 @@ pub const OUTCOME_BYTES_PER_FREE: u64 = 3;
 /// Bytes of outcomes that a user may hold beyond its share, because those of others cannot be taken back: some hundred
 /// small requests.
 pub const OUTCOME_USER_BYTES_ASSURED: u64 = 64 << 10;
-
-/// A bucket with a quota of bytes gets as many for each kind of outcomes, and at least this many. Beyond it: the same 429.
-pub const OUTCOME_QUOTA_BYTES_MIN: u64 = 1 << 30;
 
 /// What an outcome and each of its results count towards [`OUTCOME_BYTES_MAX`], beside keys and values.
 pub const OUTCOME_PART_BYTES: usize = 64;
@@ -783,12 +783,29 @@ pub const QUOTA_PAGE_ROWS: usize = 1024;
 /// The pause after a longer count, in milliseconds for each of its steps: many times as long as the step takes.
 pub const QUOTA_PAGE_PAUSE_MS: u64 = 50;
 
-/// What a lease reserves for the key of each job, which only the leader knows. Bytes.
+/// What a new job reserves for the parts of its key that the leader adds. Bytes.
 pub const QUOTA_JOB_KEY_BYTES: usize = 64;
 
-/// A user with a quota of bytes gets as many for each kind of outcomes, and at least this many: enough for a steady 20 requests
-/// a second, each with 100 operations or 6 kB of returned values. Beyond it: 429 for that user's new requests with an id.
-pub const QUOTA_USER_OUTCOME_BYTES_MIN: u64 = 128 << 20;
+/// Tombstones and each kind of outcomes have an *allowance* beside a quota: as many bytes, and at least this many. That is a
+/// day of 20 jobs a second. Beyond it: `QuotaExceeded` for new items, or 429 for new requests with an id.
+pub const QUOTA_ALLOWANCE_BYTES_MIN: u64 = 1 << 30;
+
+/// The same for a user: a day of two jobs a second, and the outcomes of a steady 20 requests a second, each with 100 operations
+/// or 6 kB of returned values.
+pub const QUOTA_USER_ALLOWANCE_BYTES_MIN: u64 = 128 << 20;
+
+/// Tombstones beyond a quota, and each kind of outcomes, may take a node's free space divided by this.
+pub const FREE_SPACE_DIVISOR: u64 = 8;
+
+/// The bytes of tombstones that a quota of items alone allows for each item.
+pub const QUOTA_TOMBSTONE_BYTES: u64 = 256;
+
+/// How long a key's archive keeps a revocation, in milliseconds: the longest life of a presigned URL. Older credentials are
+/// refused if a later revocation has left the control plane.
+pub const REVOCATION_ARCHIVE_MS: u64 = 7 * 86_400_000;
+
+/// The quota of a key's archive, for about four million prefixes. Beyond it, revocations are not archived.
+pub const REVOCATION_ARCHIVE_BYTES_MAX: u64 = 1 << 30;
 
 /// The largest partitions that a count names.
 pub const LARGEST_PARTITIONS_MAX: usize = 20;

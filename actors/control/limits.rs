@@ -26,22 +26,9 @@ pub(crate) const SECRET_CHARS_MAX: usize = 256;
 /// The longest chain of existing admin tokens above a new one. Each token stores its chain. Beyond it: 400.
 pub(crate) const TOKEN_CREATORS_MAX: usize = 64;
 
-/// The most prefixes of one key whose revocations are kept apart. Every node holds them in memory. Beyond it, the oldest
-/// revocation applies to all of the key's temporary credentials.
+/// The most prefixes of one key whose revocations every node holds in memory. Beyond it, the oldest is left to the key's
+/// archive. One that is not archived then applies to all of the key's temporary credentials.
 pub(crate) const KEY_REVOCATIONS_MAX: u16 = 10_000;
-
-/// A key's own calls displace no revocation that is younger, so they spare other users' credentials of up to this age.
-pub(crate) const REVOCATION_KEPT_MS: u64 = 3_600_000;
-
-/// With this many revocations younger than [`REVOCATION_KEPT_MS`], a key's calls are paced.
-pub(crate) const UNPACED_REVOCATIONS_MAX: usize = 5000;
-
-/// Prefixes that a paced key may revoke in each [`REVOCATION_PACE_MS`]. Beyond it: 429. The slots would suffice for 83, which
-/// leaves room for nodes that admit a call at the same moment.
-pub(crate) const PACED_REVOCATIONS_MAX: usize = 60;
-
-/// See [`PACED_REVOCATIONS_MAX`].
-pub(crate) const REVOCATION_PACE_MS: u64 = 60_000;
 
 /// How long a node that has started waits for its peers before it serves by its own rows, in the modes that allow that.
 /// Meanwhile: 503. It is no timeout: a node whose peers answer later accepts revoked keys until they do. It ends before the

@@ -1,12 +1,11 @@
 //! Revocations of temporary credentials. The cluster does not know which credentials exist or when they expire, so a
 //! revocation can never be dropped.
 //!
-//! A key has a fixed number of slots, each one row. When all are taken, a new revocation displaces the oldest, which from
-//! then on applies to every prefix of the key. Its time stays in the same row, so no order of gossip lifts it.
-//!
-//! A user can make its backend revoke, by signing out. [`Revocations::wait_ms`] keeps a flood of that from displacing young revocations.
+//! A key has a fixed number of slots, each one row. When all are taken, a new revocation displaces an old one, whose time stays
+//! in the same row. Credentials up to that time are looked up in the key's *archive*, which is stored like items. If the
+//! displaced revocation is not archived, they are refused. So no order of gossip lifts a revocation.
 
-use super::limits::{PACED_REVOCATIONS_MAX, REVOCATION_KEPT_MS, REVOCATION_PACE_MS, UNPACED_REVOCATIONS_MAX};
+use super::limits::KEY_REVOCATIONS_MAX;
 use super::names::Alias;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -22,8 +21,14 @@ pub struct Revocation {
     pub aliases: BTreeSet<Alias>,
     /// The latest time of issue that is refused, in milliseconds since 1970.
     pub up_to_ms: u64,
-    /// The latest `up_to_ms` of the revocations that had this slot before.
+    /// The latest `up_to_ms` of the revocations that had this slot before, and are not archived.
     pub displaced_ms: Option<u64>,
+    /// The same for the archived ones.
+    pub archived_ms: Option<u64>,
+    /// Whether the key's archive has this one.
+    pub is_archived: bool,
+    /// Its position in the order of the key's revocations, which the decree assigns.
+    pub serial: u64,
 }
 
 impl Revocation {
@@ -32,19 +37,36 @@ impl Revocation {
         self.prefix.as_ref().map_or("", PartitionKey::as_str)
     }
 
-    /// Adds it to `slots` and returns its slot. Whatever the slots refused before, they still refuse.
-    pub(super) fn add_to(mut self, slots: &mut Vec<Revocation>, slots_max: usize) -> usize {
+    /// The revocation for a cluster that lacks the archive. It refuses at least as much.
+    #[must_use]
+    pub fn without_archive(self) -> Revocation {
+        let displaced_ms = self.displaced_ms.max(self.archived_ms);
+        Revocation { displaced_ms, archived_ms: None, is_archived: false, serial: 0, ..self }
+    }
+
+    /// Adds it to `slots` and returns its slot. Whatever the slots and the archive refused before, they still refuse.
+    pub fn add_to(mut self, slots: &mut Vec<Revocation>, slots_max: usize) -> usize {
+        self.serial = slots.iter().map(|old| old.serial + 1).max().unwrap_or(0);
         let same = slots.iter().position(|old| old.prefix == self.prefix && old.bucket == self.bucket);
-        let oldest = || (0..slots.len()).min_by_key(|slot| slots[*slot].up_to_ms);
+        let oldest = || {
+            // Archived ones go first, but keep half of the slots: see `Revocations::may_have_dropped`.
+            let is_archived = slots.iter().filter(|old| old.is_archived).count() > slots_max / 2;
+            let of_kind = (0..slots.len()).filter(|slot| slots[*slot].is_archived == is_archived);
+            of_kind.min_by_key(|slot| if is_archived { slots[*slot].serial } else { slots[*slot].up_to_ms })
+        };
         let Some(slot) = same.or_else(|| if slots.len() < slots_max { None } else { oldest() }) else {
             slots.push(self);
             return slots.len() - 1;
         };
         let old = &mut slots[slot];
         self.displaced_ms = self.displaced_ms.max(old.displaced_ms);
+        self.archived_ms = self.archived_ms.max(old.archived_ms);
         if same.is_some() {
+            self.is_archived &= old.is_archived;
             self.up_to_ms = self.up_to_ms.max(old.up_to_ms);
             self.aliases.append(&mut old.aliases);
+        } else if old.is_archived {
+            self.archived_ms = self.archived_ms.max(Some(old.up_to_ms));
         } else {
             self.displaced_ms = self.displaced_ms.max(Some(old.up_to_ms));
         }
@@ -58,6 +80,8 @@ impl Revocation {
 pub struct Revocations {
     by_prefix: Vec<Revocation>,
     all_up_to_ms: Option<u64>,
+    archived_up_to_ms: Option<u64>,
+    serial: u64,
 }
 
 impl Revocations {
@@ -74,15 +98,19 @@ impl Revocations {
                 .any(|revocation| issued_ms <= revocation.up_to_ms && names_bucket(revocation))
     }
 
-    /// How long the key has to wait from `now_ms` before it may ask for another revocation. `None` if it may do so now.
-    pub fn wait_ms(&self, now_ms: u64) -> Option<u64> {
-        let ages = self.by_prefix.iter().map(|revocation| now_ms.saturating_sub(revocation.up_to_ms));
-        let mut young: Vec<u64> = ages.filter(|age| *age < REVOCATION_KEPT_MS).collect();
-        if young.len() < UNPACED_REVOCATIONS_MAX {
-            return None;
-        }
-        let (_, age, _) = young.select_nth_unstable(PACED_REVOCATIONS_MAX - 1);
-        REVOCATION_PACE_MS.checked_sub(*age).filter(|wait| *wait > 0)
+    /// Whether a revocation that only the archive has may cover credentials of this time.
+    pub fn needs_archive(&self, issued_ms: u64) -> bool {
+        Some(issued_ms) <= self.archived_up_to_ms
+    }
+
+    /// The highest [`Revocation::serial`].
+    pub fn serial(&self) -> u64 {
+        self.serial
+    }
+
+    /// Whether a revocation that came after `serial` may have been left to the archive already.
+    pub fn may_have_dropped(&self, serial: u64) -> bool {
+        self.serial.saturating_sub(serial) >= u64::from(KEY_REVOCATIONS_MAX / 2)
     }
 
     /// The revocations, ordered by prefix.
@@ -101,6 +129,8 @@ impl FromIterator<Revocation> for Revocations {
         let mut by_prefix: Vec<Revocation> = revocations.into_iter().collect();
         by_prefix.sort_by(|left, right| left.prefix().cmp(right.prefix()));
         let all_up_to_ms = by_prefix.iter().filter_map(|revocation| revocation.displaced_ms).max();
-        Revocations { by_prefix, all_up_to_ms }
+        let archived_up_to_ms = by_prefix.iter().filter_map(|revocation| revocation.archived_ms).max();
+        let serial = by_prefix.iter().map(|revocation| revocation.serial).max().unwrap_or(0);
+        Revocations { by_prefix, all_up_to_ms, archived_up_to_ms, serial }
     }
 }

@@ -71,7 +71,16 @@ impl Bucket {
     pub fn revocation(&self, key: KeyId, prefix: Option<PartitionKey>, up_to_ms: u64) -> Revocation {
         let local = self.local_aliases.iter().filter(|(owner, _)| *owner == key).map(|(_, alias)| alias);
         let aliases = local.chain(&self.global_aliases).cloned().collect();
-        Revocation { prefix, bucket: self.id, aliases, up_to_ms, displaced_ms: None }
+        Revocation {
+            prefix,
+            bucket: self.id,
+            aliases,
+            up_to_ms,
+            displaced_ms: None,
+            archived_ms: None,
+            is_archived: false,
+            serial: 0,
+        }
     }
 }
 

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::{BucketId, NodeId, ShardIndex};
 use troupe_base::job;
-use troupe_base::limits::{OUTCOME_QUOTA_BYTES_MIN, SHARD_COUNT};
+use troupe_base::limits::{QUOTA_ALLOWANCE_BYTES_MIN, SHARD_COUNT};
 use troupe_control::{self as control, Control, ControlSnapshot};
 use troupe_replication::{CollectedTotals, Replicas};
-use troupe_shard::{Quota, QuotaLimit, QuotaLookup, QuotaOwner};
+use troupe_shard::{OutcomeLimits, Quota, QuotaLookup, QuotaOwner};
 use troupe_store::Store;
-use troupe_store::totals::BucketTotal;
+use troupe_store::totals::Growth;
 
 /// The interval between refreshes. For this long, a node may not know of writes that other nodes accepted.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -31,19 +31,12 @@ pub(super) struct QuotaTracker {
     last_refresh: Arc<ArcSwap<LastRefresh>>,
 }
 
-/// The quantities that quotas limit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct QuotaUsage {
-    items: u64,
-    bytes: u64,
-}
-
 #[derive(Debug, Default)]
 struct LastRefresh {
     /// The cluster-wide usage of each bucket.
-    held: BTreeMap<BucketId, QuotaUsage>,
+    held: BTreeMap<BucketId, Growth>,
     /// This node's part of that usage at the time.
-    own: BTreeMap<BucketId, QuotaUsage>,
+    own: BTreeMap<BucketId, Growth>,
     /// The number of shards that this node holds.
     own_copies: usize,
 }
@@ -60,7 +53,7 @@ impl QuotaTracker {
         Arc::new(move |bucket| tracker.room(bucket))
     }
 
-    fn own(&self, bucket: BucketId) -> QuotaUsage {
+    fn own(&self, bucket: BucketId) -> Growth {
         self.store.digests().buckets().of(bucket).into()
     }
 
@@ -69,10 +62,10 @@ impl QuotaTracker {
         if bytes_max.is_none() && items_max.is_none() {
             return None;
         }
-        let QuotaUsage { items, bytes } = self.last_refresh.load().estimate(bucket, self.own(bucket));
-        let limit = |max: Option<u64>, used| Some(QuotaLimit { max: max?, used, owner: QuotaOwner::Bucket });
-        let outcome_bytes_max = bytes_max.map(|max| max.max(OUTCOME_QUOTA_BYTES_MIN));
-        Some(Quota { items: limit(items_max, items), bytes: limit(bytes_max, bytes), outcome_bytes_max })
+        let used = self.last_refresh.load().estimate(bucket, self.own(bucket));
+        let quota = Quota::new(QuotaOwner::Bucket, items_max, bytes_max, used, self.store.free_bytes());
+        let bucket = bytes_max.map(|max| max.max(QUOTA_ALLOWANCE_BYTES_MIN));
+        Some(Quota { outcomes: OutcomeLimits { bucket, ..quota.outcomes }, ..quota })
     }
 
     /// Runs forever.
@@ -85,7 +78,7 @@ impl QuotaTracker {
             if !buckets.is_empty() {
                 let own = buckets.iter().map(|bucket| (*bucket, self.own(*bucket))).collect();
                 let CollectedTotals { held, shards } = replicas.bucket_totals(&buckets).await;
-                let whole = |total: BucketTotal| QuotaUsage::from(total).extrapolate(shards.len());
+                let whole = |total| extrapolate(Growth::from(total), shards.len());
                 let held = held.into_iter().map(|(bucket, total)| (bucket, whole(total))).collect();
                 self.last_refresh.store(Arc::new(LastRefresh {
                     held,
@@ -101,47 +94,16 @@ impl QuotaTracker {
 
 impl LastRefresh {
     /// Estimates a bucket's usage, given that this node now stores `own` of it.
-    fn estimate(&self, bucket: BucketId, own: QuotaUsage) -> QuotaUsage {
+    fn estimate(&self, bucket: BucketId, own: Growth) -> Growth {
         let held = self.held.get(&bucket).copied().unwrap_or_default();
         let before = self.own.get(&bucket).copied().unwrap_or_default();
-        let less = before.minus(own).extrapolate(self.own_copies);
-        held.and(own.minus(before).extrapolate(self.own_copies)).minus(less)
+        held.and(extrapolate(own.combine(before, i64::saturating_sub), self.own_copies))
     }
 }
 
-impl From<BucketTotal> for QuotaUsage {
-    fn from(total: BucketTotal) -> QuotaUsage {
-        QuotaUsage { items: total.stored_items, bytes: total.stored_bytes }
-    }
-}
-
-impl QuotaUsage {
-    fn and(self, other: QuotaUsage) -> QuotaUsage {
-        QuotaUsage {
-            items: self.items.saturating_add(other.items),
-            bytes: self.bytes.saturating_add(other.bytes),
-        }
-    }
-
-    fn minus(self, other: QuotaUsage) -> QuotaUsage {
-        QuotaUsage {
-            items: self.items.saturating_sub(other.items),
-            bytes: self.bytes.saturating_sub(other.bytes),
-        }
-    }
-
-    /// Extrapolates a bucket's usage from its usage in `copies` shards. With no shards, the value is taken as the
-    /// total.
-    fn extrapolate(self, copies: usize) -> QuotaUsage {
-        if copies == 0 {
-            return self;
-        }
-        let one = |sum: u64| {
-            let sum = u128::from(sum) * SHARD_COUNT as u128 / copies as u128;
-            u64::try_from(sum).unwrap_or(u64::MAX)
-        };
-        QuotaUsage { items: one(self.items), bytes: one(self.bytes) }
-    }
+/// Extrapolates a bucket's usage from its usage in `copies` shards. With no shards, the value is taken as the total.
+fn extrapolate(usage: Growth, copies: usize) -> Growth {
+    if copies == 0 { usage } else { usage.map(|sum| sum.saturating_mul(SHARD_COUNT as i64) / copies as i64) }
 }
 
 fn with_quota(snapshot: &ControlSnapshot) -> impl Iterator<Item = BucketId> {
@@ -161,19 +123,19 @@ mod tests {
 
     #[test]
     fn missing_shards_are_extrapolated_from_those_that_respond() {
-        let held = QuotaUsage { items: 7, bytes: 1000 };
-        assert_eq!(held.extrapolate(SHARD_COUNT), held);
+        let held = Growth { items: 7, bytes: 1000, tombstone_bytes: 30 };
+        assert_eq!(extrapolate(held, SHARD_COUNT), held);
         // No replica responds for half of the shards.
         let twice = held.and(held);
-        assert_eq!(held.extrapolate(SHARD_COUNT / 2), twice);
-        assert_eq!(QuotaUsage { items: u64::MAX, bytes: 0 }.extrapolate(1).items, u64::MAX);
-        assert_eq!(held.extrapolate(0), held);
+        assert_eq!(extrapolate(held, SHARD_COUNT / 2), twice);
+        assert_eq!(extrapolate(Growth { items: i64::MAX, ..held }, 1).items, i64::MAX);
+        assert_eq!(extrapolate(held, 0), held);
     }
 
     #[test]
     fn between_refreshes_the_estimate_follows_the_local_replicas() {
         let bucket = BucketId([1; 32]);
-        let total = |items, bytes| QuotaUsage { items, bytes };
+        let total = |items, bytes| Growth { items, bytes, tombstone_bytes: bytes };
         let last_refresh = LastRefresh {
             held: BTreeMap::from([(bucket, total(100, 1000))]),
             own: BTreeMap::from([(bucket, total(50, 500))]),

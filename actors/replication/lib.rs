@@ -37,6 +37,7 @@ pub mod range_poll;
 pub mod range_read;
 mod repair;
 mod replicas;
+pub mod revocation_archive;
 mod router;
 mod service;
 #[cfg(test)]

@@ -209,6 +209,8 @@ pub enum Message<'a> {
     },
     /// Checks that the receiver can pass transactions on to a leader, or is that leader. The answer is empty.
     Probe { leader: NodeId },
+    /// Requests the bytes of the outcomes that the receiver has recorded as a leader. Answered by a `u64`.
+    OutcomeBytes { pool: super::transact::outcomes::OutcomePool },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -320,6 +322,7 @@ impl<'a> Message<'a> {
             | Message::BucketTotals { .. }
             | Message::HoldBatches { .. }
             | Message::RangeTotals { .. }
+            | Message::OutcomeBytes { .. }
             | Message::Changes { .. } => None,
         }
     }
@@ -370,6 +373,7 @@ impl<'a> Message<'a> {
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
             | Message::BucketTotals { .. }
+            | Message::OutcomeBytes { .. }
             | Message::HoldBatches { .. }
             | Message::Signal { .. } => Ok(()),
         }

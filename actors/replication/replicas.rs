@@ -17,6 +17,7 @@ use super::repair::{RepairTime, encode};
 use super::router::{ReplicaCounts, Router};
 use super::service::{Operations, ReplicaService};
 use super::totals::{self, CollectedTotals, RangeTotals};
+use super::transact::outcomes::OutcomePool;
 use super::transact::shell::finish_idle_proposals;
 use super::transact::{RequestOutcome, TakeKind, TakeWaiter, Transaction};
 use super::write::Writer;
@@ -282,6 +283,21 @@ impl Replicas {
     /// The totals of buckets in the whole cluster, as far as a complete replica of each shard responds.
     pub async fn bucket_totals(&self, buckets: &[BucketId]) -> CollectedTotals {
         totals::collect(self.router(), buckets).await
+    }
+
+    /// The bytes of a pool's outcomes that this node has recorded as a leader, and that are not purged yet.
+    pub fn own_outcome_bytes(&self, pool: OutcomePool) -> u64 {
+        self.operations.leader_queues.outcomes().bytes(pool)
+    }
+
+    /// The same for all nodes that respond.
+    pub async fn outcome_bytes(&self, pool: OutcomePool) -> u64 {
+        totals::outcomes_of_others(self.router(), pool).await.saturating_add(self.own_outcome_bytes(pool))
+    }
+
+    /// A bucket in which this node has lately refused an outcome, because a pool had no room for it.
+    pub fn short_of_outcomes(&self) -> Option<BucketId> {
+        self.operations.leader_queues.outcomes().short_bucket()
     }
 
     /// Subscribes at a read quorum. Every write that is acknowledged after this returns wakes the subscription.

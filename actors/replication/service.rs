@@ -196,6 +196,9 @@ impl Inner {
             Message::BucketTotals { buckets, shards } => {
                 Ok(encode(&totals::own(&self.router, &buckets, &shards)))
             }
+            Message::OutcomeBytes { pool } => {
+                Ok(encode(&self.operations.leader_queues.outcomes().bytes(pool)))
+            }
             Message::RangeTotals { bucket, range, shards, rows_max } => {
                 let range = range.open().map_err(malformed)?;
                 let page = totals::own_page(&self.router, bucket, range, &shards, rows_max as usize).await;

@@ -6,6 +6,7 @@
 
 use super::message::{Message, WireRange, decode};
 use super::router::Router;
+use super::transact::outcomes::OutcomePool;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -72,10 +73,9 @@ pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedT
     while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
         let answers = asked.into_iter().map(|(node, shards)| {
             let request = Message::BucketTotals { buckets: buckets.to_vec(), shards: Box::new(shards) };
-            let transit = router.peers().links().get(&node).map(LinkState::transit).unwrap_or_default();
-            timeout(RESPONSE_TIMEOUT + transit, ask::<CollectedTotals>(router, node, request))
+            ask_briefly::<CollectedTotals>(router, node, request)
         });
-        for answer in join_all(answers).await.into_iter().flatten().flatten() {
+        for answer in join_all(answers).await.into_iter().flatten() {
             for (bucket, total) in answer.held {
                 let sum = found.held.entry(bucket).or_default();
                 *sum = sum.and(total);
@@ -84,6 +84,18 @@ pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedT
         }
     }
     found
+}
+
+/// The bytes of a pool's outcomes that the other nodes have recorded, as far as they respond.
+pub(super) async fn outcomes_of_others(router: &Router, pool: OutcomePool) -> u64 {
+    let nodes: Vec<NodeId> =
+        router.layout().nodes().into_iter().filter(|node| *node != router.node()).collect();
+    let ask = |node| ask_briefly::<u64>(router, node, Message::OutcomeBytes { pool });
+    join_all(router.nearest(&nodes).into_iter().map(ask))
+        .await
+        .into_iter()
+        .flatten()
+        .fold(0, u64::saturating_add)
 }
 
 /// The totals of a prefix in the whole cluster. Each node reads at most `rows_max` partitions.
@@ -130,7 +142,8 @@ pub(super) async fn own_page(
             let charged = Growth::of(partition, PartitionState::default().to(*state));
             found.stored = found.stored.and(charged);
             found.partitions += 1;
-            found.largest.push((charged.bytes.unsigned_abs(), partition.key.as_str().to_owned(), *state));
+            let bytes = charged.bytes.saturating_add(charged.tombstone_bytes);
+            found.largest.push((bytes.unsigned_abs(), partition.key.as_str().to_owned(), *state));
         }
         found.keep_largest();
         Some(found)
@@ -199,6 +212,16 @@ fn next_replicas(
     }
     tried.extend(asked.keys());
     Some(asked).filter(|asked| !asked.is_empty())
+}
+
+/// Asks for what the node has in memory.
+async fn ask_briefly<T: DeserializeOwned>(
+    router: &Router,
+    node: NodeId,
+    request: Message<'static>,
+) -> Option<T> {
+    let transit = router.peers().links().get(&node).map(LinkState::transit).unwrap_or_default();
+    timeout(RESPONSE_TIMEOUT + transit, ask(router, node, request)).await.ok()?
 }
 
 async fn ask<T: DeserializeOwned>(router: &Router, node: NodeId, request: Message<'static>) -> Option<T> {

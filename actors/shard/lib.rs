@@ -49,7 +49,7 @@ pub use error::{PollError, UnknownCause, WriteError, WriteErrorClass};
 pub use event::{Effect, Event, RoundEnd};
 pub use handle::{ShardParts, Shards, StoredShards, Subscription, Votes};
 pub use published::View;
-pub use quota::{Quota, QuotaExceeded, QuotaLimit, QuotaLookup, QuotaOwner};
+pub use quota::{OutcomeLimits, Quota, QuotaExceeded, QuotaLimit, QuotaLookup, QuotaOwner};
 pub use register::{Lineage, Proposal, ProposalId, Register, RegisterBallot, Verdict};
 pub use row_check::HasPeers;
 pub use serve::{Holds, MergeServer};

@@ -3,17 +3,30 @@
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use troupe_base::ids::BucketId;
+use troupe_base::limits::{
+    FREE_SPACE_DIVISOR, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_TOMBSTONE_BYTES, QUOTA_USER_ALLOWANCE_BYTES_MIN,
+};
 use troupe_store::totals::Growth;
 
 /// What one write may add: the tightest of the quotas that apply to it. The order of fields is the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Quota {
-    /// Items, deleted ones included.
+    /// Items that have a value.
     pub items: Option<QuotaLimit>,
-    /// Bytes of keys, values and overhead.
+    /// Bytes of their keys, values and overhead.
     pub bytes: Option<QuotaLimit>,
-    /// Bytes of each kind of outcomes that a leader keeps for the caller.
-    pub outcome_bytes_max: Option<u64>,
+    /// Bytes of the keys and overhead of deleted items.
+    pub tombstone_bytes: Option<QuotaLimit>,
+    pub outcomes: OutcomeLimits,
+}
+
+/// Bytes of each kind of outcomes that a leader keeps. Only the leader knows how many are used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OutcomeLimits {
+    pub bucket: Option<u64>,
+    /// For the access key with its users.
+    pub key: Option<u64>,
+    pub user: Option<u64>,
 }
 
 /// One limit, and how much of it is known to be used.
@@ -44,33 +57,34 @@ pub type QuotaLookup = Arc<dyn Fn(BucketId) -> Option<Quota> + Send + Sync>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum QuotaExceeded {
     /// Too many items.
-    #[error(
-        "{}, nothing was stored: have the quota raised, or delete items and wait. {}", .0.describe("items"), TOMBSTONES
-    )]
+    #[error("{}, nothing was stored: have the quota raised, or delete items", .0.describe("items"))]
     Items(QuotaLimit),
     /// Too many bytes.
-    #[error(
-        "{}, nothing was stored: have the quota raised, or delete values. {}, each with its keys and some overhead",
-        .0.describe("bytes of keys and values"), TOMBSTONES
-    )]
+    #[error("{}, nothing was stored: have the quota raised, or delete values", .0.describe("bytes of keys and values"))]
     Bytes(QuotaLimit),
     /// The quota of the bucket or the key, as a user sees it.
     #[error(
         "a quota that these credentials share with others has too little room, nothing was stored: have it raised, or \
-         delete values. {}",
-        TOMBSTONES
+         delete values"
     )]
     Common,
+    /// Too many deleted items.
+    #[error(
+        "{}, nothing was stored: have the quota raised, or wait. Deleted items and moved jobs leave tombstones, which are \
+         collected after a day by default", .0.describe("bytes of tombstones")
+    )]
+    Tombstones(QuotaLimit),
 }
-
-const TOMBSTONES: &str =
-    "Deleted items and moved jobs count until their tombstones are collected (after a day by default)";
 
 impl QuotaExceeded {
     /// The refusal for a user, whose message must not tell what others store.
     #[must_use]
     pub fn for_user(self) -> QuotaExceeded {
-        let (QuotaExceeded::Items(limit) | QuotaExceeded::Bytes(limit)) = self else { return self };
+        let (QuotaExceeded::Items(limit) | QuotaExceeded::Bytes(limit) | QuotaExceeded::Tombstones(limit)) =
+            self
+        else {
+            return self;
+        };
         match limit.owner {
             QuotaOwner::Bucket | QuotaOwner::Key => QuotaExceeded::Common,
             QuotaOwner::User | QuotaOwner::UserShare => self,
@@ -79,15 +93,49 @@ impl QuotaExceeded {
 }
 
 impl Quota {
+    /// The limits of `owner`, who stores `used`, with their allowance for tombstones. `free_bytes` is the space of this
+    /// node's store.
+    pub fn new(
+        owner: QuotaOwner,
+        items_max: Option<u64>,
+        bytes_max: Option<u64>,
+        used: Growth,
+        free_bytes: u64,
+    ) -> Quota {
+        let limit = |max, used: i64| QuotaLimit { max, used: used.max(0).unsigned_abs(), owner };
+        let least = if owner == QuotaOwner::User {
+            QUOTA_USER_ALLOWANCE_BYTES_MIN
+        } else {
+            QUOTA_ALLOWANCE_BYTES_MIN
+        };
+        let least = least.min(free_bytes / FREE_SPACE_DIVISOR);
+        let tombstones_max = bytes_max.or(items_max.map(|max| max.saturating_mul(QUOTA_TOMBSTONE_BYTES)));
+        Quota {
+            items: items_max.map(|max| limit(max, used.items)),
+            bytes: bytes_max.map(|max| limit(max, used.bytes)),
+            tombstone_bytes: tombstones_max.map(|max| limit(max.max(least), used.tombstone_bytes)),
+            outcomes: OutcomeLimits::default(),
+        }
+    }
+
     /// Refuses growth that does not fit. Shrinking always fits.
     pub fn check(self, growth: Growth) -> Result<(), QuotaExceeded> {
-        if let Some(items) = self.items.filter(|items| growth.items > items.room()) {
-            return Err(QuotaExceeded::Items(items));
+        let fits = |limit: Option<QuotaLimit>, amount| {
+            limit.filter(|limit| amount > limit.room()).map_or(Ok(()), Err)
+        };
+        fits(self.items, growth.items).map_err(QuotaExceeded::Items)?;
+        fits(self.bytes, growth.bytes).map_err(QuotaExceeded::Bytes)?;
+        fits(self.tombstone_bytes, growth.tombstone_bytes).map_err(QuotaExceeded::Tombstones)
+    }
+
+    /// The largest growth that fits.
+    pub fn room(self) -> Growth {
+        let room = |limit: Option<QuotaLimit>| limit.map_or(i64::MAX, QuotaLimit::room);
+        Growth {
+            items: room(self.items),
+            bytes: room(self.bytes),
+            tombstone_bytes: room(self.tombstone_bytes),
         }
-        if let Some(bytes) = self.bytes.filter(|bytes| growth.bytes > bytes.room()) {
-            return Err(QuotaExceeded::Bytes(bytes));
-        }
-        Ok(())
     }
 
     /// The quota that allows only what both allow. If both have the same room, a refusal names this one.
@@ -97,15 +145,30 @@ impl Quota {
         Quota {
             items: tighter([self.items, other.items]),
             bytes: tighter([self.bytes, other.bytes]),
-            outcome_bytes_max: self.outcome_bytes_max.into_iter().chain(other.outcome_bytes_max).min(),
+            tombstone_bytes: tighter([self.tombstone_bytes, other.tombstone_bytes]),
+            outcomes: OutcomeLimits {
+                bucket: self.outcomes.bucket.or(other.outcomes.bucket),
+                key: self.outcomes.key.or(other.outcomes.key),
+                user: self.outcomes.user.or(other.outcomes.user),
+            },
         }
     }
 
-    /// The quota with `factor` times as many items and bytes.
+    /// The quota with `factor` times as many items, bytes and tombstones.
     #[must_use]
     pub fn times(self, factor: u64) -> Quota {
-        let raise = |one: QuotaLimit| QuotaLimit { max: one.max.saturating_mul(factor), ..one };
-        Quota { items: self.items.map(raise), bytes: self.bytes.map(raise), ..self }
+        self.map(Growth::default(), |one, _| QuotaLimit { max: one.max.saturating_mul(factor), ..one })
+    }
+
+    /// Changes each limit, given its quantity in `amounts`.
+    #[must_use]
+    pub fn map(self, amounts: Growth, change: impl Fn(QuotaLimit, i64) -> QuotaLimit) -> Quota {
+        Quota {
+            items: self.items.map(|limit| change(limit, amounts.items)),
+            bytes: self.bytes.map(|limit| change(limit, amounts.bytes)),
+            tombstone_bytes: self.tombstone_bytes.map(|limit| change(limit, amounts.tombstone_bytes)),
+            outcomes: self.outcomes,
+        }
     }
 }
 
@@ -143,11 +206,22 @@ mod tests {
         });
         let quota = Quota { items: Some(items), bytes: Some(wide), ..Quota::default() };
         let quota = quota.and(Quota { bytes: Some(bytes), ..Quota::default() });
-        let growth = |items, bytes| Growth { items, bytes };
+        let growth = |items, bytes| Growth { items, bytes, tombstone_bytes: 0 };
         assert_eq!(quota.check(growth(1, 0)), Ok(()));
         assert_eq!(quota.check(growth(2, 0)), Err(QuotaExceeded::Items(items)));
         assert_eq!(quota.check(growth(0, 1)), Err(QuotaExceeded::Bytes(bytes)));
         assert_eq!(quota.check(growth(-1, -50)), Ok(()));
         assert_eq!(Quota::default().check(growth(i64::MAX, i64::MAX)), Ok(()), "there is no quota");
+    }
+
+    #[test]
+    fn tombstones_get_as_much_as_the_quota_and_more_while_the_disk_has_room() {
+        let room = |owner, items, bytes, free| {
+            Quota::new(owner, items, bytes, Growth::default(), free).room().tombstone_bytes
+        };
+        assert_eq!(room(QuotaOwner::User, None, Some(100), u64::MAX), 128 << 20);
+        assert_eq!(room(QuotaOwner::Key, None, Some(100), u64::MAX), 1 << 30);
+        assert_eq!([0, 8000].map(|free| room(QuotaOwner::Key, None, Some(100), free)), [100, 1000]);
+        assert_eq!(room(QuotaOwner::Bucket, Some(2), None, 0), 512);
     }
 }

@@ -193,7 +193,7 @@ impl WritePlan {
 }
 
 /// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a stale token leaves
-/// the tombstone beside a few other siblings.
+/// the tombstone beside a few other siblings. So a new item needs room for the tombstone that it may leave.
 pub fn quota_charge(
     partition: &Partition,
     sort_key: &SortKey,
@@ -203,5 +203,11 @@ pub fn quota_charge(
 ) -> Growth {
     let growth = Growth::of(partition, PartitionDelta::between(partition.hash, sort_key, old, new));
     let is_free = only_deletes && !old.is_empty() && new.sibling_count() <= QUOTA_FREE_SIBLINGS_MAX;
-    if is_free { Growth { bytes: growth.bytes.min(0), ..growth } } else { growth }
+    if is_free {
+        growth.map(|amount| amount.min(0))
+    } else if growth.items > 0 {
+        Growth { bytes: growth.bytes, ..Growth::of_new_item(partition, sort_key.as_str().len(), 0, false) }
+    } else {
+        growth
+    }
 }

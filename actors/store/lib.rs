@@ -302,6 +302,11 @@ pub trait Store: Send + Sync + 'static {
     /// The [`CommitError`] that the write would be refused with.
     fn check_free_space(&self) -> Result<(), CommitError>;
 
+    /// About how many bytes of rows still fitted at the last [`Store::check_free_space`]. It does not wait for the disk.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// The digests of the store's segments, as of its last commit.
     fn digests(&self) -> &SegmentDigests;
 

@@ -37,6 +37,8 @@ pub struct PartitionState {
     pub digest: u64,
     /// The size of the rows: sort keys, all siblings including duplicates and tombstones, and the schedule of expiries.
     pub stored_bytes: u64,
+    /// The part of `stored_bytes` that belongs to items without a value.
+    pub tombstone_bytes: u64,
 }
 
 /// A change of a [`PartitionState`].
@@ -49,6 +51,8 @@ pub struct PartitionDelta {
     pub digest: u64,
     /// Change of `stored_bytes`.
     pub stored_bytes: i64,
+    /// Change of `tombstone_bytes`.
+    pub tombstone_bytes: i64,
 }
 
 impl PartitionState {
@@ -59,6 +63,7 @@ impl PartitionState {
             rows: u64::from(!item.is_empty()),
             digest: item_digest(partition, sort_key, item),
             stored_bytes: stored_bytes(sort_key, item),
+            tombstone_bytes: tombstone_bytes(sort_key, item),
         }
     }
 
@@ -85,6 +90,7 @@ impl PartitionState {
             rows: self.rows.checked_add_signed(delta.rows)?,
             digest: self.digest ^ delta.digest,
             stored_bytes: self.stored_bytes.checked_add_signed(delta.stored_bytes)?,
+            tombstone_bytes: self.tombstone_bytes.checked_add_signed(delta.tombstone_bytes)?,
         };
         (state.rows > 0 || !state.is_listed()).then_some(state)
     }
@@ -96,6 +102,7 @@ impl PartitionState {
             counters: self.counters.to(other.counters),
             rows: change(other.rows, self.rows),
             stored_bytes: change(other.stored_bytes, self.stored_bytes),
+            tombstone_bytes: change(other.tombstone_bytes, self.tombstone_bytes),
             digest: self.digest ^ other.digest,
         }
     }
@@ -107,6 +114,7 @@ impl PartitionState {
             counters: self.counters.and(other.counters),
             rows: self.rows.saturating_add(other.rows),
             stored_bytes: self.stored_bytes.saturating_add(other.stored_bytes),
+            tombstone_bytes: self.tombstone_bytes.saturating_add(other.tombstone_bytes),
             digest: self.digest ^ other.digest,
         }
     }
@@ -132,6 +140,7 @@ impl PartitionDelta {
             counters: self.counters.checked_add(other.counters)?,
             rows: self.rows.checked_add(other.rows)?,
             stored_bytes: self.stored_bytes.checked_add(other.stored_bytes)?,
+            tombstone_bytes: self.tombstone_bytes.checked_add(other.tombstone_bytes)?,
             digest: self.digest ^ other.digest,
         })
     }
@@ -145,11 +154,13 @@ impl PartitionDelta {
     ) -> PartitionDelta {
         let digest = |item: &Item<'_>| item_digest(partition, sort_key.as_str(), item);
         let size = |item: &Item<'_>| stored_bytes(sort_key.as_str(), item).cast_signed();
+        let deleted = |item: &Item<'_>| tombstone_bytes(sort_key.as_str(), item).cast_signed();
         PartitionDelta {
             counters: CountersDelta::between(old, new),
             rows: i64::from(!new.is_empty()) - i64::from(!old.is_empty()),
             digest: digest(old) ^ digest(new),
             stored_bytes: size(new) - size(old),
+            tombstone_bytes: deleted(new) - deleted(old),
         }
     }
 }
@@ -169,6 +180,10 @@ fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
     moments.extend(item.siblings().filter_map(|(_, value)| value.expiry()).map(Expiry::unix_ms));
     let schedule = moments.len() * schedule_bytes(sort_key.len());
     if item.is_empty() { 0 } else { (sort_key.len() + siblings.sum::<usize>() + schedule) as u64 }
+}
+
+fn tombstone_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
+    if item.is_tombstone() { stored_bytes(sort_key, item) } else { 0 }
 }
 
 /// The counters that `ReadIndex` reports. An item with only tombstones is not counted.

@@ -19,30 +19,37 @@ pub struct BucketTotal {
     pub counters: PartitionCounters,
     /// Items, including deleted ones until their tombstones are collected.
     pub stored_items: u64,
-    /// Their keys, values and overhead.
+    /// The keys, values and overhead of the items that have a value.
     pub stored_bytes: u64,
+    /// The keys and overhead of the others.
+    pub tombstone_bytes: u64,
 }
 
 /// A change of the totals that quotas limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Growth {
-    /// Change of [`BucketTotal::stored_items`].
+    /// Change of the items that have a value.
     pub items: i64,
     /// Change of [`BucketTotal::stored_bytes`].
     pub bytes: i64,
+    /// Change of [`BucketTotal::tombstone_bytes`].
+    pub tombstone_bytes: i64,
 }
 
 impl Growth {
     /// The growth that a partition's delta causes. Each item is charged for the partition key.
     pub fn of(partition: &Partition, delta: PartitionDelta) -> Growth {
         let per_item = QUOTA_ITEM_BYTES + partition.key.as_str().len() as i64;
+        let charge = |items: i64, bytes| items.saturating_mul(per_item).saturating_add(bytes);
+        let items = delta.counters.entries;
         Growth {
-            items: delta.rows,
-            bytes: delta.rows.saturating_mul(per_item).saturating_add(delta.stored_bytes),
+            items,
+            bytes: charge(items, delta.stored_bytes.saturating_sub(delta.tombstone_bytes)),
+            tombstone_bytes: charge(delta.rows.saturating_sub(items), delta.tombstone_bytes),
         }
     }
 
-    /// The growth by a new item with one value. No write of that value causes more.
+    /// The growth by a new item with one value, and by the tombstone that it may leave. No write of that value causes more.
     pub fn of_new_item(
         partition: &Partition,
         sort_key_bytes: usize,
@@ -50,15 +57,37 @@ impl Growth {
         expires: bool,
     ) -> Growth {
         let schedule = if expires { schedule_bytes(sort_key_bytes) } else { 0 };
-        let stored_bytes = (sort_key_bytes + SIBLING_BYTES + value_bytes + schedule) as i64;
-        Growth::of(partition, PartitionDelta { rows: 1, stored_bytes, ..PartitionDelta::default() })
+        let keys = partition.key.as_str().len() + sort_key_bytes;
+        let tombstone_bytes = QUOTA_ITEM_BYTES + (keys + SIBLING_BYTES) as i64;
+        Growth { items: 1, bytes: tombstone_bytes + (value_bytes + schedule) as i64, tombstone_bytes }
     }
 
     /// The sum, saturating.
     pub fn and(self, other: Growth) -> Growth {
+        self.combine(other, i64::saturating_add)
+    }
+
+    /// Applies `f` to each quantity.
+    pub fn map(self, f: impl Fn(i64) -> i64) -> Growth {
+        self.combine(self, |amount, _| f(amount))
+    }
+
+    /// Applies `f` to each quantity of both.
+    pub fn combine(self, other: Growth, f: impl Fn(i64, i64) -> i64) -> Growth {
         Growth {
-            items: self.items.saturating_add(other.items),
-            bytes: self.bytes.saturating_add(other.bytes),
+            items: f(self.items, other.items),
+            bytes: f(self.bytes, other.bytes),
+            tombstone_bytes: f(self.tombstone_bytes, other.tombstone_bytes),
+        }
+    }
+}
+
+impl From<BucketTotal> for Growth {
+    fn from(total: BucketTotal) -> Growth {
+        Growth {
+            items: total.counters.entries.cast_signed(),
+            bytes: total.stored_bytes.cast_signed(),
+            tombstone_bytes: total.tombstone_bytes.cast_signed(),
         }
     }
 }
@@ -217,6 +246,7 @@ impl BucketTotal {
             counters: self.counters.and(other.counters),
             stored_items: self.stored_items.saturating_add(other.stored_items),
             stored_bytes: self.stored_bytes.saturating_add(other.stored_bytes),
+            tombstone_bytes: self.tombstone_bytes.saturating_add(other.tombstone_bytes),
         }
     }
 
@@ -225,8 +255,9 @@ impl BucketTotal {
         let growth = Growth::of(partition, delta);
         // The commit checked each partition's counters, so their sum cannot become negative.
         self.counters = self.counters.checked_add(delta.counters).unwrap_or_default();
-        self.stored_items = self.stored_items.saturating_add_signed(growth.items);
+        self.stored_items = self.stored_items.saturating_add_signed(delta.rows);
         self.stored_bytes = self.stored_bytes.saturating_add_signed(growth.bytes);
+        self.tombstone_bytes = self.tombstone_bytes.saturating_add_signed(growth.tombstone_bytes);
         self.partitions = match listing {
             IndexChange::Begins => self.partitions + 1,
             IndexChange::Stays => self.partitions,
@@ -244,6 +275,7 @@ impl BucketTotal {
                 .unwrap_or_default(),
             stored_items: self.stored_items.saturating_sub(part.stored_items),
             stored_bytes: self.stored_bytes.saturating_sub(part.stored_bytes),
+            tombstone_bytes: self.tombstone_bytes.saturating_sub(part.tombstone_bytes),
         }
     }
 }
@@ -273,7 +305,8 @@ mod tests {
         let commit = |partition: &Partition, count| {
             let delta = PartitionDelta {
                 counters: values(count),
-                stored_bytes: 100 * count,
+                rows: count,
+                stored_bytes: (100 - QUOTA_ITEM_BYTES - 1) * count,
                 ..PartitionDelta::default()
             };
             let mut total = totals.stored(partition.bucket, partition.shard());

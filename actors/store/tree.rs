@@ -45,6 +45,11 @@ pub trait Tree: Send + Sync + 'static {
         false
     }
 
+    /// About how many bytes of rows still fit.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Releases reserved space. Call it only when no row waits for the tree.
     fn release_space(&self) {}
 

@@ -140,6 +140,7 @@ finding_kinds! {
         ClockOff = "clock_off",
         DiskLow = "disk_low",
         QuotaLow = "quota_low",
+        LogFailed = "log_failed",
         SnapshotFailed = "snapshot_failed",
         BackupFailed = "backup_failed",
         BackupLate = "backup_late",

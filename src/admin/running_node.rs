@@ -16,6 +16,7 @@ use troupe_control::AccessKey;
 use troupe_control::layout::LayoutParameters;
 use troupe_gateway::metrics::Exposition;
 use troupe_replication::ReadError;
+use troupe_replication::transact::outcomes::OutcomePool;
 use troupe_transport::{DiskState, Goodbye, PeerAddr};
 
 /// The state of this node, and the commands to it. The state is reported even while its disk hangs. Errors are
@@ -90,6 +91,9 @@ pub trait StoredData: Send + Sync + 'static {
 
     /// The bytes that count towards a key's limit. If counting takes long, an earlier count is returned.
     fn stored_bytes_of_key(&self, key: &AccessKey) -> LocalBoxFuture<'_, u64>;
+
+    /// The bytes of a pool's stored outcomes, at the nodes that respond.
+    fn outcome_bytes(&self, pool: OutcomePool) -> LocalBoxFuture<'_, u64>;
 
     /// Answers a request of `troupe backup`.
     fn serve_backup<'a>(

@@ -10,12 +10,19 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::cell::RefCell;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// The log target of audit lines. Neither the rate limit nor the general log level applies to it.
 pub const AUDIT_TARGET: &str = module_path!();
 
 /// The field of a line that holds JSON.
 pub const DETAILS_FIELD: &str = "details";
+
+/// Set by the logger while its output fails, or is so slow that lines are lost.
+pub static IS_LOG_FAILING: AtomicBool = AtomicBool::new(false);
+
+/// The lines of any kind that the logger has lost since the start.
+pub static LOST_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Who acts, and from where.
 #[derive(Clone, Debug)]

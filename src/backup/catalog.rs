@@ -60,7 +60,13 @@ impl Catalog {
             may_create_buckets: key.may_create_buckets,
             is_imported: control.imported.contains(&Imported::Key(key.id)),
             limits: key.limits,
-            revocations: key.revocations.as_slice().to_vec(),
+            revocations: key
+                .revocations
+                .as_slice()
+                .iter()
+                .cloned()
+                .map(Revocation::without_archive)
+                .collect(),
         };
         Catalog {
             buckets: control.buckets().into_iter().map(|bucket| BucketEntry::of(control, bucket)).collect(),

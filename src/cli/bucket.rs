@@ -71,7 +71,7 @@ pub(super) struct QuotaArgs {
     /// The limit on bytes of keys and values, such as 10GiB; `none` removes it
     #[arg(long, value_name = "SIZE", value_parser = bound::<Bytes>, required_unless_present = "max_objects")]
     max_size: Option<Bound<Bytes>>,
-    /// The limit on items, recently deleted ones included; `none` removes it
+    /// The limit on items; `none` removes it
     #[arg(long, value_name = "COUNT", value_parser = bound::<u64>)]
     max_objects: Option<Bound<u64>>,
     /// The bucket: a name, an id, or the beginning of an id
@@ -263,7 +263,15 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
         ("Partitions", bucket.partitions.to_string()),
         ("Items", bucket.objects.to_string()),
         ("Size", format!("{} ({} bytes)", Bytes(bucket.bytes), bucket.bytes)),
-        ("Quota used", format!("{} items, {} bytes", bucket.stored_items, bucket.stored_bytes)),
+        ("Quota used", format!("{} items, {} bytes", bucket.objects, bucket.stored_bytes)),
+        (
+            "Beside the quota",
+            format!(
+                "{} of tombstones, {} of outcomes",
+                Bytes(bucket.tombstone_bytes),
+                Bytes(bucket.outcome_bytes)
+            ),
+        ),
         ("Quota of items", or_none(bucket.quotas.max_objects.map(|max| max.to_string()))),
         ("Quota of size", or_none(bucket.quotas.max_size.map(|max| format!("{} ({max} bytes)", Bytes(max))))),
         ("CORS rules", bucket.cors_rules.len().to_string()),

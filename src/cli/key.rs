@@ -177,7 +177,8 @@ fn show(key: &GetKeyInfoResponse) -> Report {
     let secret = key.secret_access_key.clone().unwrap_or_else(|| "(redacted)".to_owned());
     let yes = |truth: bool| if truth { "yes" } else { "no" }.to_owned();
     let limits = key.limits.unwrap_or_default();
-    let used = key.stored_bytes.map(|bytes| format!(" ({bytes} bytes used)")).unwrap_or_default();
+    let mut used = key.stored_bytes.map(|bytes| format!(" ({bytes} bytes used)")).unwrap_or_default();
+    used.extend(key.outcome_bytes.map(|bytes| format!(", and {} of outcomes", Bytes(bytes))));
     let head = fields(&[
         ("Key ID", key.access_key_id.clone()),
         ("Key name", key.name.clone()),

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use troupe_audit::{AUDIT_TARGET, DETAILS_FIELD};
+use troupe_audit::{AUDIT_TARGET, DETAILS_FIELD, IS_LOG_FAILING, LOST_LOG_LINES};
 use troupe_base::account::Account;
 use troupe_base::clock::wall_now;
 use troupe_base::request_context::{RequestContext, current_account};
@@ -123,7 +123,8 @@ impl Log for LimitedLogger {
         }
         let dropped = self.dropped.load(Ordering::Relaxed);
         if dropped > 0 {
-            let message = format_args!("{dropped} lines were lost, because standard error was blocked");
+            let message =
+                format_args!("{dropped} lines were lost, because standard error was blocked or full");
             self.output
                 .log(&Record::builder().level(Level::Warn).target(module_path!()).args(message).build());
             // If this line was dropped too, the count stays for the next window.
@@ -274,8 +275,8 @@ impl LogWriter {
         let (confirm, written) = channel();
         std::thread::Builder::new().name("log".to_owned()).spawn(move || {
             for line in queue {
-                // There is no other place to report either error.
-                let _ = output.write_all(&line);
+                write_patiently(&mut output, &line);
+                // The writer may be gone.
                 let _ = confirm.send(());
             }
         })?;
@@ -288,6 +289,8 @@ impl Write for LogWriter {
         self.queued -= self.written.try_iter().count();
         if self.queued >= QUEUED_LINES_MAX {
             self.dropped.fetch_add(1, Ordering::Relaxed);
+            LOST_LOG_LINES.fetch_add(1, Ordering::Relaxed);
+            IS_LOG_FAILING.store(true, Ordering::Relaxed);
             return Ok(line.len());
         }
         self.lines.send(line.to_vec()).map_err(|_| io::ErrorKind::BrokenPipe)?;
@@ -298,6 +301,18 @@ impl Write for LogWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// An output that fails, as on a full disk, counts as one that blocks.
+fn write_patiently(output: &mut impl Write, mut rest: &[u8]) {
+    while !rest.is_empty() {
+        let written = output.write(rest).unwrap_or(0);
+        rest = &rest[written..];
+        IS_LOG_FAILING.store(written == 0, Ordering::Relaxed);
+        if written == 0 {
+            std::thread::sleep(WRITE_PATIENCE);
+        }
     }
 }
 
@@ -323,74 +338,4 @@ const WRITE_PATIENCE: Duration = Duration::from_secs(1);
 const QUEUED_LINES_MAX: usize = 4096;
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io::Read;
-
-    #[test]
-    fn a_line_for_programs_is_one_object_with_a_field_for_each_part() {
-        let fields = [("call", Value::from("Read\"Item")), ("status", Value::from(503_u64))];
-        let mut builder = Record::builder();
-        let builder = builder.level(Level::Warn).target("troupe::http").key_values(&fields);
-        let line = json_line(&builder.args(format_args!("two\nlines")).build());
-        assert!(!line.to_string().contains('\n'));
-        let time = line["time"].as_str().unwrap();
-        assert!(time.parse::<jiff::Timestamp>().is_ok(), "{time}");
-        let said = [&line["level"], &line["target"], &line["message"], &line["call"], &line["status"]];
-        assert_eq!(json!(said), json!(["warn", "troupe::http", "two\nlines", "Read\"Item", 503]));
-    }
-
-    const SITE: Site = Site { module: "troupe", line: 1, level: Level::Error };
-
-    #[test]
-    fn a_repeated_line_is_counted_and_hides_no_other() {
-        let mut limiter = Limiter::default();
-        assert_eq!((0..500).filter(|_| limiter.admit(SITE, None, "same".into())).count(), EQUAL_LINES_MAX);
-        assert!(limiter.admit(SITE, None, "other".into()));
-        let suppressed = Suppressed { count: 500 - EQUAL_LINES_MAX as u64, last: "same".into() };
-        assert_eq!(limiter.end_window(), BTreeMap::from([(SITE, suppressed)]));
-        assert!(limiter.admit(SITE, None, "same".into()));
-        assert!(limiter.end_window().is_empty());
-    }
-
-    #[test]
-    fn the_lines_of_one_user_leave_room_for_another() {
-        let mut limiter = Limiter::default();
-        let [eve, ann] = ["eve", "ann"].map(|prefix| Some(Account::of_key([1; 12]).user("app", prefix)));
-        assert_eq!((0..500).filter(|n| limiter.admit(SITE, eve, n.to_string())).count(), USER_LINES_MAX);
-        assert!(limiter.admit(SITE, ann, "0".into()));
-    }
-
-    #[test]
-    fn decoys_that_use_up_a_statement_do_not_hide_the_first_line_of_another_user() {
-        let mut limiter = Limiter::default();
-        let mut admit = |n: usize| {
-            limiter.admit(SITE, Some(Account::of_key([1; 12]).user("app", &n.to_string())), n.to_string())
-        };
-        assert_eq!((0..200).filter(|n| admit(n % 40)).count(), SITE_LINES_MAX);
-        assert_eq!([40, 40].map(&mut admit), [true, false]);
-        assert_eq!((41..2000).filter(|n| admit(*n)).count(), FIRST_LINES_MAX - SITE_LINES_MAX - 1);
-    }
-
-    #[test]
-    fn lines_that_differ_are_limited_for_their_statement_alone() {
-        let mut limiter = Limiter::default();
-        assert_eq!((0..500).filter(|n| limiter.admit(SITE, None, n.to_string())).count(), SITE_LINES_MAX);
-        assert!(limiter.admit(Site { line: 2, ..SITE }, None, "0".into()));
-    }
-
-    #[test]
-    fn an_output_that_hangs_holds_up_no_writer_and_later_gets_the_lines_that_were_not_counted_as_dropped() {
-        const LINES: usize = 3 * QUEUED_LINES_MAX;
-        let (mut reader, pipe) = io::pipe().unwrap();
-        let dropped = Arc::new(AtomicU64::new(0));
-        let mut writer = LogWriter::start(pipe, Arc::clone(&dropped)).unwrap();
-        (0..LINES).for_each(|number| writer.write_all(format!("{number:0999}\n").as_bytes()).unwrap());
-        drop(writer);
-        let mut text = String::new();
-        reader.read_to_string(&mut text).unwrap();
-        let numbers: Vec<usize> = text.lines().map(|line| line.parse().unwrap()).collect();
-        assert!(numbers.is_sorted() && (QUEUED_LINES_MAX..LINES).contains(&numbers.len()));
-        assert_eq!(numbers.len() as u64 + dropped.load(Ordering::Relaxed), LINES as u64);
-    }
-}
+mod tests;

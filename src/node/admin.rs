@@ -19,7 +19,6 @@ use troupe_admin::{
 };
 use troupe_config::{Config, ConsistencySetting, ListenAddr};
 use troupe_control::layout::{Consistency, LayoutParameters};
-use troupe_gateway::budget::Budget;
 use troupe_gateway::edge;
 use troupe_gateway::edge::{BoundSocket, Certificate, ConnectionLimits, Listener};
 use troupe_gateway::metrics::Top;
@@ -27,9 +26,6 @@ use troupe_gateway::watchdog::Beats;
 
 /// Administration is rare: one thread per listener is plenty.
 const WORKERS: usize = 1;
-
-/// Bytes of incomplete heads that one listener may hold. At the limit, the connection is closed.
-const HEADS_BYTES_MAX: usize = 8 << 20;
 
 /// How long a stop waits for calls in progress.
 const DRAIN_S: u64 = 5;
@@ -134,8 +130,6 @@ impl AdminServers {
             drain_s: DRAIN_S,
             capacity: connection_limits.admin(),
             control: None,
-            // Separate from the K2V API's budget, so that administration works when clients have used up theirs.
-            requests: Budget::new(2 * HEADS_BYTES_MAX, HEADS_BYTES_MAX),
             // Not watched: a slow admin call must not get a node restarted that still serves its clients.
             beats: Beats::default(),
         };

@@ -4,10 +4,12 @@ use super::parts::NodeParts;
 use super::rpc::Peering;
 use super::snapshots::SnapshotProgress;
 use std::fs::read_to_string;
+use std::sync::atomic::Ordering;
 use troupe_admin::limits::QUOTA_NOTICE_PERCENT;
 use troupe_admin::model::{DiskReadsResp, WorkerInfoResp, WorkerLastError, WorkerStateResp};
 use troupe_admin::{FindingKind, JobReport};
 use troupe_anti_entropy::{AntiEntropyProgress, FillProgress};
+use troupe_audit::{IS_LOG_FAILING, LOST_LOG_LINES};
 use troupe_backup::BackupStatus;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
@@ -25,6 +27,7 @@ use troupe_integrity::repair::{RepairKind, RepairProgress, RepairState};
 use troupe_membership::{MemberState, Membership};
 use troupe_replication::ReplicaCounts;
 use troupe_replication::quota::QuotaScope;
+use troupe_replication::transact::outcomes::OutcomePool;
 use troupe_shard::Shards;
 use troupe_store::journalled::JournalStats;
 use troupe_store::lmdb::StoreStats;
@@ -75,6 +78,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         snapshots(&upkeep.snapshots.progress()),
         repair(upkeep.repairs.progress()),
         quotas(engine),
+        log(),
     ];
     reports.into_iter().collect()
 }
@@ -561,9 +565,22 @@ fn quotas(Engine { control, shards, replicas, .. }: &Engine) -> JobReport {
     let is_low = |used: u64, max: u64| used.saturating_mul(100) >= max.saturating_mul(QUOTA_NOTICE_PERCENT);
     let snapshot = control.snapshot();
     let mut report = JobReport::default();
+    let help = "Bytes of the stored outcomes that this node has recorded as a leader.";
+    report.statistic("outcome_bytes", help, replicas.own_outcome_bytes(OutcomePool::Node) as f64);
+    if let Some(name) = replicas.short_of_outcomes().and_then(|id| Some(snapshot.bucket(id)?.name())) {
+        let text = format!(
+            "requests with an id were refused in bucket {name}, because their outcomes had no room: `troupe top` shows who \
+             sends them. A larger quota, or more free space, gives them more"
+        );
+        report.findings.push(FindingKind::QuotaLow.found(text).about("outcomes"));
+    }
     for bucket in snapshot.buckets() {
         let quota = shards.quota(bucket.id).unwrap_or_default();
-        if [quota.items, quota.bytes].into_iter().flatten().any(|limit| is_low(limit.used, limit.max)) {
+        if [quota.items, quota.bytes, quota.tombstone_bytes]
+            .into_iter()
+            .flatten()
+            .any(|limit| is_low(limit.used, limit.max))
+        {
             let name = bucket.name();
             let text = format!(
                 "bucket {name} uses {QUOTA_NOTICE_PERCENT} % of a quota or more: `troupe bucket largest {name}` shows what \
@@ -583,6 +600,23 @@ fn quotas(Engine { control, shards, replicas, .. }: &Engine) -> JobReport {
             );
             report.findings.push(FindingKind::QuotaLow.found(text).about(format!("key {id}")));
         }
+    }
+    report
+}
+
+fn log() -> JobReport {
+    let mut report = JobReport::default();
+    let lost = LOST_LOG_LINES.load(Ordering::Relaxed);
+    report.statistic(
+        "log_lost_lines_total",
+        "Lines of the log, audit lines among them, that were lost.",
+        lost as f64,
+    );
+    if IS_LOG_FAILING.load(Ordering::Relaxed) {
+        report.findings.push(FindingKind::LogFailed.found(format!(
+            "this node cannot write its log and audit log, and has lost {lost} lines: free the disk of its standard error, or \
+             check its reader. Do not stop the node before that, because lines wait in memory"
+        )));
     }
     report
 }

@@ -13,6 +13,7 @@ use troupe_base::limits::SHARD_COUNT;
 use troupe_control::{AccessKey, Control};
 use troupe_replication::index::IndexEntry;
 use troupe_replication::quota::QuotaScope;
+use troupe_replication::transact::outcomes::OutcomePool;
 use troupe_replication::{ReadError, Replicas};
 use troupe_store::range::KeyRange;
 
@@ -123,6 +124,10 @@ impl StoredData for ClusterData {
             self.replicas.recount_key(&scope).await;
             self.replicas.stored_bytes_of_key(&scope)
         })
+    }
+
+    fn outcome_bytes(&self, pool: OutcomePool) -> LocalBoxFuture<'_, u64> {
+        Box::pin(self.replicas.outcome_bytes(pool))
     }
 
     fn serve_backup<'a>(

@@ -112,3 +112,33 @@ fn only_a_browser_without_tls_under_a_foreign_name_is_refused() {
             .expect(status);
     }
 }
+
+#[test]
+fn a_scope_with_control_characters_is_refused() {
+    let node = Node::dev();
+    let id = id_of(&new_token(&node, "CallOfANewerServer")).to_owned();
+    for scope in ["\u{1b}[2J", "ListKeys\nforged row"] {
+        let body = json!({ "scope": [scope] });
+        node.admin().post("/v2/CreateAdminToken", &[], &body).expect(400);
+        node.admin().post("/v2/UpdateAdminToken", &[("id", &id)], &body).expect(400);
+    }
+}
+
+#[test]
+fn slow_probes_outlast_a_flood_of_unfinished_requests_from_their_own_address() {
+    let node = Node::dev();
+    let unfinished = |_| {
+        let mut connection = Connection::open_at(node.admin_addr()).unwrap();
+        let _ = connection.send(b"GET /health HTTP/1.1\r\nhost: ");
+        connection
+    };
+    let mut flood: Vec<_> = (0..300).map(unfinished).collect();
+    let probe = Request::new("GET", "/livez", "").with("host", "node");
+    // Its request arrives after more connections than the port has places.
+    let mut slow = Connection::open_at(node.admin_addr()).unwrap();
+    for _ in 0..10 {
+        flood.extend((0..30).map(unfinished));
+        send(&node, &probe).expect(200);
+    }
+    slow.call(&probe).unwrap().expect(200);
+}

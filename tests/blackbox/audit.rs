@@ -157,3 +157,11 @@ fn a_forwarded_call_has_a_line_at_both_nodes() {
         });
     }
 }
+
+#[test]
+fn a_log_that_cannot_be_written_is_a_finding() {
+    let node = Node::dev_under(Home::new(), "exec 2>/dev/full");
+    node.cli.run(&["key", "create", "audited"]);
+    wait_for_text("finding=\"log_failed\",severity=\"warning\"} 1", || node.admin().metrics());
+    assert_eq!(node.admin().gauge("log_lost_lines_total"), 0, "the lines wait");
+}

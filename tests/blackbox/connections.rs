@@ -210,3 +210,42 @@ fn requests_behind_one_that_waits_are_kept_as_they_came() {
         connection.receive().unwrap().expect(403);
     }
 }
+
+#[test]
+fn a_head_may_have_32_kib_and_not_a_byte_more_on_either_port() {
+    let node = shared_node();
+    let head = |bytes: usize| {
+        let start = "GET /v2/ListKeys HTTP/1.1\r\nhost: x\r\nx-pad: ";
+        format!("{start}{}\r\n\r\n", "p".repeat(bytes - start.len() - 4))
+    };
+    for addr in [node.addr, node.admin_addr()] {
+        for too_long in [(32 << 10) + 1, 1 << 20] {
+            let mut connection = Connection::of(connect(addr));
+            for (bytes, status) in [(32 << 10, 403), (32 << 10, 403), (too_long, 431)] {
+                connection.send(head(bytes).as_bytes()).unwrap();
+                assert_eq!(connection.receive().unwrap().status, status, "{bytes} bytes");
+            }
+            assert!(ends(connection.into_stream()));
+        }
+    }
+}
+
+#[test]
+fn polls_after_long_heads_and_bodies_hold_no_more_than_documented() {
+    const POLLS: u64 = 200;
+    let node = Node::dev();
+    let client = node.client();
+    let marker = client.poll_range("pk", &serde_json::json!({})).expect(200).json()["seenMarker"].take();
+    let body = serde_json::json!({ "seenMarker": marker }).to_string() + &" ".repeat(300_000);
+    let request = client.request("POST", Some("pk"), &[("poll_range", "")]).with_body(body);
+    let poll = |count| {
+        let connection = client.begin(request.clone().with("x-pad", &"p".repeat(30_000)));
+        wait_for_pollers(&node, count);
+        connection
+    };
+    let _warm: Vec<_> = (1..=20).map(poll).collect();
+    let before = anonymous_kib(node.pid());
+    let _polls: Vec<_> = (21..=20 + POLLS as u32).map(poll).collect();
+    let each = anonymous_kib(node.pid()).saturating_sub(before) / POLLS;
+    assert!(each <= 100 + 12, "{each} KiB for the buffers and the poll");
+}

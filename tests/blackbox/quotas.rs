@@ -40,8 +40,17 @@ fn accepted(call: impl Fn(usize) -> Response) -> usize {
     count
 }
 
+/// A node whose store leaves about a mebibyte for tombstones.
+fn small_node() -> Node {
+    Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "12MiB")])
+}
+
+/// Enqueues jobs with long names, and leases them again and again.
 fn lease_until_refused(client: &Client) {
-    let lease = client.request("POST", Some("u/eve/q"), &[("take", "")]).with_body(r#"{"lease":0.001}"#);
+    let jobs = (0..50).map(|_| json!({ "sk": "j".repeat(900), "enqueue": "" }));
+    transact(client, "u/eve/q", &jobs.collect()).expect(200);
+    let lease =
+        client.request("POST", Some("u/eve/q"), &[("take", "")]).with_body(r#"{"lease":0.001,"limit":50}"#);
     wait_until("a lease is refused", || {
         let refusal =
             (0..40).map(|_| client.call(lease.clone()).settled()).find(|answer| answer.status != 200);
@@ -63,7 +72,7 @@ fn a_bucket_takes_what_fits_and_everything_that_makes_it_smaller() {
     let said = refused(&client, "d", b"");
     assert!(said.contains("may hold 3 items and holds 3"), "{said}");
     let said = check_error(&client.put("pk", "c", Some(&c.token), [1; 101]), 403, "QuotaExceeded");
-    assert!(said.contains("may hold 300 bytes") && said.contains("Deleted items"), "{said}");
+    assert!(said.contains("may hold 300 bytes"), "{said}");
     let batch = json!([{ "pk": "x", "sk": "1", "v": "" }, { "pk": "x", "sk": "2", "v": "" }]);
     check_error(&client.insert_batch(&batch), 403, "QuotaExceeded");
     client.get("x", "1").expect(404);
@@ -76,7 +85,8 @@ fn a_bucket_takes_what_fits_and_everything_that_makes_it_smaller() {
     client.delete("pk", "c", Some(&c.token)).expect(204);
     client.delete_batch(&json!([{ "partitionKey": "pk" }])).expect(200);
     set_quotas(&node, &json!({ "maxObjects": 3 }));
-    refused(&client, "d", b"beside three tombstones");
+    client.fill("pk", &["beside", "three", "tombstones"]);
+    refused(&client, "a", b"in the place of one");
 
     let node = Node::dev_in(node.kill(), &[]);
     refused(&node.client(), "e", b"after a restart");
@@ -105,9 +115,10 @@ fn the_totals_of_a_bucket_are_those_of_its_index() {
             "conflicts": sum("conflicts"),
             "values": sum("values"),
             "bytes": sum("bytes"),
-            // With the deleted item: five items with 31 bytes of keys, and six siblings.
+            // Four items with 25 bytes of keys and five siblings, and the deleted one.
             "storedItems": 5,
-            "storedBytes": sum("bytes") + 5 * 48 + 31 + 6 * 16,
+            "storedBytes": sum("bytes") + 4 * 48 + 25 + 5 * 16,
+            "tombstoneBytes": 48 + 6 + 16,
         });
         assert_eq!(totals, counted);
         let conflicts = node.admin().get("/troupe/v1/ListConflicts", &[("id", &id)]).expect(200).json();
@@ -128,23 +139,23 @@ fn the_totals_of_a_bucket_are_those_of_its_index() {
 }
 
 #[test]
-fn tombstones_and_keys_count_and_a_batch_is_refused_as_a_whole() {
+fn keys_count_and_a_batch_is_refused_as_a_whole() {
     let node = Node::dev();
     let client = node.client();
     let admin = node.admin();
     admin.allow(&admin.create_bucket("other"), &node.credentials, &[READ, WRITE]);
-    let tombstones = |count: usize, padding: usize| {
-        let item = |n| json!({ "pk": format!("{n:padding$}"), "sk": format!("{n:padding$}"), "v": null });
+    let insert = |count: usize, padding: usize| {
+        let item = |n| json!({ "pk": format!("{n:padding$}"), "sk": format!("{n:padding$}"), "v": "" });
         client.insert_batch(&(0..count).map(item).collect())
     };
     set_quotas(&node, &json!({ "maxObjects": 10, "maxSize": 10_000 }));
-    bystander::during("tombstones beyond a quota", &client.in_bucket("other"), || {
+    bystander::during("batches beyond a quota", &client.in_bucket("other"), || {
         for (count, padding, rule) in [(11, 1, "10 items"), (450, 1, "10 items"), (5, 1000, "10000 bytes")] {
-            let said = check_error(&tombstones(count, padding), 403, "QuotaExceeded");
+            let said = check_error(&insert(count, padding), 403, "QuotaExceeded");
             assert!(said.contains(rule) && said.contains("holds 0,"), "{said}");
         }
     });
-    tombstones(10, 1).expect(204);
+    insert(10, 1).expect(204);
 }
 
 #[test]
@@ -156,12 +167,48 @@ fn equal_concurrent_values_count_each() {
 }
 
 #[test]
-fn a_collected_tombstone_frees_quota() {
-    let node = Node::dev_in(Home::new(), &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")]);
+fn finished_jobs_leave_a_user_its_whole_quota() {
+    let node = Node::dev();
+    let eve = user(&node, "eve", Some(12_000));
+    let take = |body: &str| {
+        eve.call(eve.request("POST", Some("u/eve/q"), &[("take", "")]).with_body(body.to_owned()))
+    };
+    for _ in 0..10 {
+        transact(&eve, "u/eve/q", &vec![json!({ "sk": "job", "enqueue": base64("work") }); 100].into())
+            .expect(200);
+        take(r#"{"lease":60,"limit":100}"#).expect(200);
+        eve.delete_batch(&json!([{ "partitionKey": "u/eve/q" }])).expect(200);
+    }
+    assert!(total(&node, "tombstoneBytes") > 200_000);
+    eve.put("u/eve/x", "a", None, [0; 11_900]).expect(204);
+}
+
+#[test]
+fn tombstones_beyond_their_allowance_refuse_new_items_until_they_are_collected() {
+    let node = small_node();
     let client = node.client();
-    set_quotas(&node, &json!({ "maxObjects": 1, "maxSize": 100 }));
-    client.delete("pk", "a", Some(&client.write("pk", "a", None, "x").token)).expect(204);
-    wait_for_status("there is room again", 204, || client.put("pk", "b", None, "x"));
+    set_quotas(&node, &json!({ "maxSize": 200_000 }));
+    let kept = client.write("pk", "kept", None, "x");
+    accepted(|round| {
+        let item = |n| json!({ "pk": "churn", "sk": format!("{round:500}{n:500}"), "v": "" });
+        let answer = client.insert_batch(&(0..100).map(item).collect());
+        client.delete_batch(&json!([{ "partitionKey": "churn" }])).expect(200);
+        answer
+    });
+    assert!((200_000..1_500_000).contains(&total(&node, "tombstoneBytes")));
+    let long_keys =
+        |v: Value| (0..150).map(|n| json!({ "pk": "new", "sk": format!("{n:1000}"), "v": v })).collect();
+    for value in [json!(""), Value::Null] {
+        let said = check_error(&client.insert_batch(&long_keys(value)), 403, "QuotaExceeded");
+        assert!(said.contains("bytes of tombstones"), "{said}");
+    }
+    client.delete("pk", "kept", Some(&kept.token)).expect(204);
+
+    let node = Node::dev_in(
+        node.stop(),
+        &[("TROUPE_LMDB_MAP_SIZE", "12MiB"), ("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")],
+    );
+    wait_for_status("there is room again", 204, || node.client().insert_batch(&long_keys(json!(""))));
 }
 
 #[test]
@@ -188,12 +235,11 @@ fn a_full_user_alone_is_refused_in_every_kind_of_write_and_can_still_delete() {
     }
     ann.put("u/ann/x", "a", None, [0; 1000]).expect(204);
 
-    // A deletion may be repeated far beyond a quota, but its tombstones do not pile up.
+    // A deletion may be repeated far beyond a quota.
     let lowered = user(&node, "eve", Some(1));
-    assert_eq!(accepted(|_| lowered.delete("u/eve/x", "a", Some(&item.token))), 4);
-    eve.put("u/eve/y", "b", None, [0; 900]).expect(204);
+    (0..4).for_each(|_| _ = lowered.delete("u/eve/x", "a", Some(&item.token)).expect(204));
+    eve.put("u/eve/y", "b", None, [0; 1000]).expect(204);
 
-    // Only the partition of tombstones makes this too much.
     let node = Node::dev_in(node.kill(), &[]);
     check_error(&user(&node, "eve", Some(1100)).put("u/eve/z", "c", None, ""), 403, "QuotaExceeded");
 }
@@ -231,7 +277,7 @@ fn the_quota_of_a_key_covers_where_it_may_write_and_raises_an_alarm() {
     let app = node.client().with_key(&key);
     app.in_bucket("other").put("pk", "a", None, [0; 1000]).expect(204);
     assert_eq!(accepted(|n| app.put("app/x", &n.to_string(), None, [0; 1000])), 2);
-    let policy = json!({ "expires": now_s() + 3600, "bucket": "other", "prefix": "pk", "write": true, "storedBytes": 9000 });
+    let policy = json!({ "expires": now_s() + 3600, "bucket": "other", "prefix": "pk", "write": true });
     let said = refused(&app.in_bucket("other").delegated(&policy), "b", &[0; 1000]);
     assert!(said.contains("share with others"), "{said}");
     let said = refused(&app.in_bucket("other"), "b", &[0; 1000]);
@@ -248,19 +294,23 @@ fn the_quota_of_a_key_covers_where_it_may_write_and_raises_an_alarm() {
 
 #[test]
 fn a_user_who_deletes_what_never_existed_leaves_room_for_others_and_is_named() {
-    let node = Node::dev();
+    let node = small_node();
     let [eve, ann] = ["eve", "ann"].map(|name| user(&node, name, None));
     set_quotas(&node, &json!({ "maxObjects": 1000 }));
     ann.put("u/ann/notes", "a", None, "hello").expect(204);
     let delete = |keys: std::ops::Range<usize>| {
-        eve.insert_batch(&keys.map(|n| json!({ "pk": "u/eve/hidden", "sk": n.to_string() })).collect())
+        eve.insert_batch(&keys.map(|n| json!({ "pk": "u/eve/hidden", "sk": format!("{n:1000}") })).collect())
     };
     check_error(&delete(0..999), 403, "QuotaExceeded");
-    assert_eq!(accepted(|n| delete(n * 20..(n + 1) * 20)), 25);
+    let deleted = 50 * accepted(|n| delete(n * 50..(n + 1) * 50));
+    assert!(deleted > 0);
     ann.put("u/ann/notes", "b", None, "new").expect(204);
     let largest = node.cli.run(&["bucket", "largest", &node.bucket]);
     let first = largest.lines().find(|line| line.contains("u/")).unwrap();
-    assert!(first.split_whitespace().rev().take(3).eq(["u/eve/hidden", "500", "0"]), "{largest}");
+    assert!(
+        first.split_whitespace().rev().take(3).eq(["u/eve/hidden", &deleted.to_string(), "0"]),
+        "{largest}"
+    );
 }
 
 #[test]
@@ -293,36 +343,97 @@ fn the_outcomes_of_a_user_may_be_larger_than_its_small_quota() {
 }
 
 #[test]
-fn leases_may_exceed_a_quota_fourfold_and_no_more() {
-    for (of_bucket, of_user) in [(Some(1000), None), (None, Some(1000))] {
-        let node = Node::dev();
-        let job = json!({ "sk": "job", "enqueue": base64("work") });
-        let jobs = (0..7).map(|_| transact(&node.client(), "u/eve/q", &json!([job])).settled().status);
-        assert!(jobs.eq([200; 7]));
-        set_quotas(&node, &json!({ "maxSize": of_bucket }));
-        let client = if of_user.is_some() { user(&node, "eve", of_user) } else { node.client() };
-        lease_until_refused(&client);
-        assert!((3850..=4000).contains(&total(&node, "storedBytes")));
-        check_error(&transact(&client, "u/eve/q", &json!([job])), 403, "QuotaExceeded");
-    }
+fn leases_go_on_beyond_the_allowance_for_tombstones_but_not_for_ever() {
+    let node = small_node();
+    set_quotas(&node, &json!({ "maxSize": 200_000 }));
+    lease_until_refused(&node.client());
+    assert!((1_500_000..6_000_000).contains(&total(&node, "tombstoneBytes")));
+    refused(&node.client(), "new", b"");
 }
 
 #[test]
 fn the_leases_of_a_user_leave_room_for_others() {
-    for (is_of_key, of_user) in [(true, None), (false, Some(6000))] {
-        let node = Node::dev();
+    for (is_of_key, of_user, most) in [(true, None, 1_500_000), (false, Some(100_000), 750_000)] {
+        let node = small_node();
         if is_of_key {
-            node.cli.run(&["key", "set", &node.credentials.key_id, "--stored-bytes", "20000"]);
+            node.cli.run(&["key", "set", &node.credentials.key_id, "--stored-bytes", "2000000"]);
         } else {
-            set_quotas(&node, &json!({ "maxSize": 20_000 }));
+            set_quotas(&node, &json!({ "maxSize": 2_000_000 }));
         }
-        let eve = user(&node, "eve", of_user);
-        transact(&eve, "u/eve/q", &json!([{ "sk": "x".repeat(900), "enqueue": "" }])).expect(200);
-        lease_until_refused(&eve);
-        let stored = total(&node, "storedBytes");
-        assert!((12_000..=15_000).contains(&stored), "{stored} with {of_user:?}");
+        lease_until_refused(&user(&node, "eve", of_user));
+        let stored = total(&node, "tombstoneBytes");
+        assert!((most / 2..=most).contains(&stored), "{stored} with {of_user:?}");
         user(&node, "ann", None).put("u/ann/x", "a", None, [0; 2000]).expect(204);
     }
+}
+
+#[test]
+fn the_outcomes_of_many_users_leave_the_disk_to_another_tenant_and_are_shown() {
+    let node = Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "40MiB")]);
+    node.cli.run(&["key", "set", &node.credentials.key_id, "--stored-bytes", "8MiB"]);
+    let ops = json!([{ "sk": "large", "get": true }, { "sk": "none", "delete": true }]);
+    let mut served = 0;
+    for name in ["a", "b", "c", "d"] {
+        let eve = user(&node, name, Some(1 << 20));
+        let pk = format!("u/{name}/x");
+        eve.put(&pk, "large", None, vec![0; 400_000]).expect(204);
+        let (count, refusal) = (0..100)
+            .map(|_| transact(&eve, &pk, &ops).settled())
+            .enumerate()
+            .find(|(_, answer)| answer.status != 200)
+            .unwrap();
+        check_error(&refusal, 429, "SlowDown");
+        served += count as u64;
+    }
+    assert!((4..12).contains(&served), "{served}");
+    transact(&user(&node, "ann", None), "u/ann/x", &json!([{ "sk": "a", "get": true, "add": 1 }]))
+        .expect(200);
+    node.client().put("pk", "a", None, vec![0; 1 << 20]).expect(204);
+
+    let admin = node.admin();
+    let held = admin.gauge("outcome_bytes");
+    assert_eq!(held / 400_000, served);
+    for (call, id) in [
+        ("/v2/GetBucketInfo", admin.bucket_id(&node.bucket)),
+        ("/v2/GetKeyInfo", node.credentials.key_id.clone()),
+    ] {
+        assert_eq!(admin.get(call, &[("id", &id)]).expect(200).json()["outcomeBytes"], held);
+    }
+    wait_for_text("their outcomes had no room", || {
+        String::from_utf8(node.cli.try_run(&["alarms"]).out).unwrap()
+    });
+}
+
+#[test]
+fn no_quota_tells_a_key_what_a_prefix_holds_that_it_may_not_read() {
+    let node = Node::dev();
+    let admin = node.admin();
+    let id = admin.bucket_id(&node.bucket);
+    node.client().put("reset/7", "k", None, [0; 3000]).expect(204);
+    set_quotas(&node, &json!({ "maxSize": 10_000 }));
+    let probe = |key: &Client, prefix: &str, pk: &str, stored_bytes: Option<u64>, bytes: usize| {
+        let policy = json!({ "expires": now_s() + 3600, "bucket": id, "prefix": prefix, "write": true, "storedBytes": stored_bytes });
+        key.delegated(&policy).put(pk, "probe", None, vec![0; bytes])
+    };
+    let [writer, confined] =
+        ["writer", "confined"].map(|name| admin.create_key(name, &node.credentials.region));
+    admin.allow(&id, &writer, &[WRITE]);
+    admin.allow_prefix(&id, &writer, &[READ], "public/");
+    admin.allow_prefix(&id, &confined, &[READ, WRITE], "reset/own/");
+    let [writer, confined] = [writer, confined].map(|key| node.client().with_key(&key));
+
+    for prefix in ["reset/6", "reset/7"] {
+        assert!(
+            check_error(&probe(&writer, prefix, prefix, Some(1), 0), 400, "InvalidToken")
+                .contains("storedBytes")
+        );
+    }
+    check_error(&probe(&writer, "public/", "public/a", Some(1), 0), 403, "QuotaExceeded");
+    // A policy that is wider than its key counts only the key's partitions.
+    let said = check_error(&probe(&confined, "reset/", "reset/own/a", Some(1), 0), 403, "QuotaExceeded");
+    assert!(said.contains("holds 0,"), "{said}");
+    // A share would refuse this, because the prefix holds something.
+    probe(&writer, "reset/7", "reset/7", None, 3000).expect(204);
 }
 
 #[test]

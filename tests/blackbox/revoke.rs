@@ -5,7 +5,7 @@ use crate::temporary_credentials::delegate;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
 use troupe_harness::admin::{READ, wait_for_pollers};
-use troupe_harness::{Client, Node, Signing, check_error, wait_for_text};
+use troupe_harness::{Client, Node, Signing, check_error, wait_for_status, wait_for_text};
 
 const OWN: &str = "u/ann/a";
 
@@ -60,4 +60,46 @@ fn only_the_key_revokes_and_a_backend_whose_clock_is_ahead_spares_nobody() {
     check_error(&ann(ahead).get(OWN, "sk"), 403, "RevokedToken");
     ann(ahead + 1).get(OWN, "sk").expect(200);
     check_error(&ann(now_ms() * 1000).get(OWN, "sk"), 400, "InvalidToken");
+}
+
+#[test]
+fn a_flood_of_sign_outs_blocks_no_revocation_lifts_none_and_signs_nobody_else_out() {
+    const THREADS: usize = 128;
+    let node = Node::dev();
+    let user = |node: &Node, name: &str, issued: u64| {
+        delegate(&node.client(), &json!({ "prefix": format!("u/{name}/"), "issued": issued }))
+    };
+    let read = |user: Client, name: &str| user.get(&format!("u/{name}/x"), "sk").settled();
+    let sign_out = |client: &Client, name: &str| client.revoke(&json!({ "prefix": format!("u/{name}/") }));
+    let issued = now_ms();
+    sign_out(&node.client(), "early").expect(204);
+    let renewed = now_ms();
+    node.cli.run(&["key", "revoke", &node.credentials.key_id, "--prefix", "u/banned/"]);
+    std::thread::scope(|threads| {
+        for thread in 0..THREADS {
+            let client = node.client();
+            threads.spawn(move || {
+                for round in 0..10_200 / THREADS {
+                    wait_for_status("a stranger signs out", 204, || {
+                        sign_out(&client, &format!("{thread}-{round}"))
+                    });
+                }
+            });
+        }
+    });
+    sign_out(&node.client(), "late").expect(204);
+
+    let node = Node::dev_in(node.kill(), &[]);
+    let key = node.admin().get("/v2/GetKeyInfo", &[("id", &node.credentials.key_id)]).expect(200).json();
+    let in_memory = key["revocations"].as_array().unwrap();
+    assert!(
+        in_memory.len() == 10_000 && in_memory.iter().all(|revocation| revocation["prefix"] != "u/early/")
+    );
+    for name in ["early", "banned", "late"] {
+        check_error(&read(user(&node, name, issued), name), 403, "RevokedToken");
+    }
+    check_error(&read(user(&node, "other", issued), "other"), 404, "NoSuchKey");
+    check_error(&read(user(&node, "early", renewed), "early"), 404, "NoSuchKey");
+    // The archive may have forgotten a revocation of these.
+    check_error(&read(user(&node, "other", issued - 7 * 86_400_000), "other"), 403, "RevokedToken");
 }

@@ -61,8 +61,8 @@ fn what_a_bucket_holds_is_known_exactly_while_a_node_is_away() {
         });
     }
     cluster.command(1, &["bucket", "set-quotas", "--max-objects", "90", BUCKET]);
-    // The node may accept some writes before it receives the quota. The deleted item counts as well.
-    let mut held = 90;
+    // The node may accept some writes before it receives the quota.
+    let mut held = 89;
     wait_until("the quota is held to the item", || {
         let answer = cluster.client(1).put(&format!("more{held}"), "sk", None, "value");
         held += u32::from(answer.status == 204);
@@ -108,4 +108,22 @@ fn a_user_is_held_to_its_quota_at_every_node_although_none_holds_all_of_its_part
     user(0, "ann/").put("ann/x", "s", None, [0; 1000]).expect(204);
     user(1, "eve/").delete_batch(&serde_json::json!([{ "partitionKey": "eve/00" }])).expect(200);
     wait_for_status("another node sees the room", 204, || write(46));
+}
+
+#[test]
+fn each_node_shows_the_outcomes_that_any_leader_has_recorded() {
+    let cluster = Cluster::start(3);
+    let client = cluster.client(0);
+    let id = format!("{}-{:032x}", now_s() * 1000, 1);
+    let body = serde_json::json!({ "id": id, "ops": [{ "sk": "count", "add": 1 }] });
+    client
+        .call(client.request("POST", Some("pk"), &[("transact", "")]).with_body(body.to_string()))
+        .expect(200);
+    for at in 0..3 {
+        wait_until("the outcome is shown", || {
+            let info =
+                cluster.admin(at).get("/v2/GetBucketInfo", &[("globalAlias", BUCKET)]).expect(200).json();
+            if info["outcomeBytes"].as_u64() >= Some(128) { Ok(()) } else { Err(info.to_string()) }
+        });
+    }
 }

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use troupe_base::account::Account;
-use troupe_gateway::budget::Budget;
 use troupe_gateway::edge::http2::{WorkerServices, serve};
 use troupe_gateway::edge::limits::CLIENT_SILENCE;
-use troupe_gateway::edge::{Capacity, Purpose, Registry, Stream, claim, requests};
+use troupe_gateway::edge::{Capacity, HeadProgress, Purpose, Registry, Stream, claim, requests};
 
 /// Small enough that short inputs reach the share limits and shedding.
 const SLOTS: usize = 4;
@@ -29,8 +28,7 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let capacity = Capacity::new(SLOTS);
         let registry = Registry::start(Arc::clone(&capacity), None);
-        let head_share = Budget::new(0, 0).anonymous_share();
-        let link = registry.admit(Instant::now(), None, head_share).expect("all slots are free");
+        let link = registry.admit(Instant::now(), None, HeadProgress::Nothing).expect("all slots are free");
         let app = requests(App::new().default_service(web::to(answer)))
             .new_service(())
             .await

@@ -90,6 +90,11 @@ impl Ledger {
         Ledger { size, per_free, keys: Ranking::default(), users: BTreeMap::new() }
     }
 
+    /// Changes the size, also to less than is held.
+    pub fn resize(&mut self, size: u64) {
+        self.size = size;
+    }
+
     /// What all accounts hold.
     pub fn total(&self) -> u64 {
         self.keys.total

@@ -1,9 +1,7 @@
 //! Revocations of temporary credentials, and the limits of keys.
 
 use super::*;
-use crate::limits::{
-    KEY_REVOCATIONS_MAX, PACED_REVOCATIONS_MAX, REVOCATION_KEPT_MS, UNPACED_REVOCATIONS_MAX,
-};
+use crate::limits::KEY_REVOCATIONS_MAX;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -12,7 +10,20 @@ use troupe_base::ids::PartitionKey;
 pub(super) fn revocation(prefix: &str, up_to_ms: u64) -> Revocation {
     let prefix = PartitionKey::new(prefix).ok();
     let aliases = BTreeSet::from([alias("app")]);
-    Revocation { prefix, bucket: BUCKET, aliases, up_to_ms, displaced_ms: None }
+    Revocation {
+        prefix,
+        bucket: BUCKET,
+        aliases,
+        up_to_ms,
+        displaced_ms: None,
+        archived_ms: None,
+        is_archived: false,
+        serial: 0,
+    }
+}
+
+fn archived(prefix: &str, up_to_ms: u64) -> Revocation {
+    Revocation { is_archived: true, ..revocation(prefix, up_to_ms) }
 }
 
 #[test]
@@ -36,21 +47,29 @@ fn the_oldest_revocation_is_displaced_and_then_covers_every_prefix() {
 }
 
 #[test]
-fn a_flood_that_waits_as_it_is_told_cannot_fill_the_slots_with_young_revocations() {
-    let flood = |count, now_ms| std::iter::repeat_n(revocation("u/eve/", now_ms), count);
-    let mut slots: Vec<_> = flood(UNPACED_REVOCATIONS_MAX - 1, 0).collect();
-    let wait_ms =
-        |slots: &[Revocation], now_ms| slots.iter().cloned().collect::<Revocations>().wait_ms(now_ms);
-    let mut now_ms = 0;
-    while now_ms < REVOCATION_KEPT_MS {
-        assert_eq!(wait_ms(&slots, now_ms), None);
-        // Twenty other nodes admit a call at the same moment as the last one.
-        slots.extend(flood(PACED_REVOCATIONS_MAX + 20, now_ms));
-        now_ms += wait_ms(&slots, now_ms).unwrap();
-    }
-    assert!(slots.len() < KEY_REVOCATIONS_MAX.into());
-    slots.extend(flood(PACED_REVOCATIONS_MAX, 2 * now_ms));
-    assert_eq!(wait_ms(&slots, 2 * now_ms), None, "old revocations do not count");
+fn a_flood_of_archived_revocations_ends_no_other_credentials_and_spares_that_of_an_operator() {
+    let mut slots = Vec::new();
+    revocation("locked out", 1).add_to(&mut slots, 4);
+    (2..100).for_each(|ms| _ = archived(&ms.to_string(), ms).add_to(&mut slots, 4));
+    let revocations = Revocations::from_iter(slots.clone());
+    assert_eq!(["locked out", "ann"].map(|prefix| revocations.covers("app", None, prefix, 0)), [true, false]);
+    assert_eq!([96, 97].map(|issued_ms| revocations.needs_archive(issued_ms)), [true, false]);
+    let restored: Revocations = slots.into_iter().map(Revocation::without_archive).collect();
+    assert_eq!([96, 97].map(|issued_ms| restored.covers("app", None, "ann", issued_ms)), [true, false]);
+}
+
+#[test]
+fn a_request_learns_that_a_revocation_may_have_passed_through_the_slots_unseen() {
+    let slots_max = usize::from(KEY_REVOCATIONS_MAX);
+    let old = |serial: u16| Revocation { serial: serial.into(), ..revocation(&format!("old {serial}"), 0) };
+    let mut slots: Vec<_> = (0..KEY_REVOCATIONS_MAX).map(old).collect();
+    let admitted = slots.iter().cloned().collect::<Revocations>().serial();
+    let slot = archived("ann", 1).add_to(&mut slots, slots_max);
+    assert!(!slots.iter().cloned().collect::<Revocations>().may_have_dropped(admitted));
+    let flood =
+        (0..).take_while(|number| archived(&number.to_string(), 2).add_to(&mut slots, slots_max) != slot);
+    assert_eq!(flood.count(), slots_max / 2);
+    assert!(Revocations::from_iter(slots).may_have_dropped(admitted));
 }
 
 #[test]
@@ -84,21 +103,26 @@ fn limits_and_revocations_outlast_an_import_of_their_key_and_a_restart() {
     let plane = plane.restarted();
     let key = plane.snapshot.key_by_id(KEY).unwrap();
     assert_eq!(key.limits, limits);
-    assert_eq!(key.revocations.as_slice(), [revocation("a", 1), revocation("b", 3)]);
+    assert_eq!(
+        key.revocations.as_slice(),
+        [revocation("a", 1), Revocation { serial: 2, ..revocation("b", 3) }]
+    );
 }
 
 proptest! {
     #[test]
     fn revoked_credentials_stay_revoked_in_a_bounded_number_of_slots(
-        asked in prop::collection::vec(("[a-f]?", 0..20_u64), 1..20),
+        asked in prop::collection::vec(("[a-f]?", 0..20_u64, any::<bool>()), 1..20),
     ) {
         let mut slots = Vec::new();
-        for (prefix, up_to_ms) in &asked {
-            prop_assert!(revocation(prefix, *up_to_ms).add_to(&mut slots, 3) < 3);
+        for (prefix, up_to_ms, is_archived) in &asked {
+            let revocation = Revocation { is_archived: *is_archived, ..revocation(prefix, *up_to_ms) };
+            prop_assert!(revocation.add_to(&mut slots, 3) < 3);
         }
         let revocations = Revocations::from_iter(slots);
-        for (prefix, up_to_ms) in &asked {
-            prop_assert!(revocations.covers("app", Some(BUCKET), prefix, *up_to_ms));
+        for (prefix, up_to_ms, is_archived) in &asked {
+            let is_looked_up = *is_archived && revocations.needs_archive(*up_to_ms);
+            prop_assert!(is_looked_up || revocations.covers("app", Some(BUCKET), prefix, *up_to_ms));
         }
     }
 }

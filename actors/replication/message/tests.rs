@@ -42,7 +42,8 @@ fn the_bytes_of_requests_never_change() {
         &format!("000302{bucket}02706b02736b01ac0205010176{bucket}02706b02736b00000100"),
     );
     let bytes = Some(troupe_shard::QuotaLimit { max: 5, used: 4, owner: troupe_shard::QuotaOwner::Key });
-    let quota = troupe_shard::Quota { items: None, bytes, outcome_bytes_max: Some(9) };
+    let outcomes = troupe_shard::OutcomeLimits { bucket: None, key: Some(9), user: None };
+    let quota = troupe_shard::Quota { items: None, bytes, tombstone_bytes: None, outcomes };
     check(&Message::Withdraw { call: 9 }, "0f09");
     let totals = Message::BucketTotals { buckets: vec![BucketId([7; 32])], shards: Box::default() };
     check(&totals, &format!("1001{bucket}{}", "00".repeat(16)));
@@ -56,7 +57,7 @@ fn the_bytes_of_requests_never_change() {
     );
     check(
         &Message::Check { version: 3, writes: vec![WireWrite::of(&other)], quota: Some(quota) },
-        &format!("010301{bucket}02706b02736b00000100010504010109"),
+        &format!("010301{bucket}02706b02736b00000100010504010000010900"),
     );
     check(&Message::ItemDigest { partition, sort_key: "sk" }, &format!("02{place}02736b"));
     check(&Message::ItemState { partition, sort_key: "sk", bytes_max: 300 }, &format!("03{place}02736bac02"));
@@ -110,11 +111,11 @@ fn the_bytes_of_answers_never_change() {
     let item = || WireItem::of(&item);
     let length = format!("{:02x}", bytes.len() / 2);
     let hash = WireHash(5);
-    let growth = troupe_store::totals::Growth { items: 1, bytes: -2 };
+    let growth = troupe_store::totals::Growth { items: 1, bytes: -2, tombstone_bytes: 3 };
     let receipts =
         vec![Receipt { context: Context::of(Dot { writer: WriterId(1), time: 2 }), etag: ETag(5) }];
     let written = WriteAnswer(Ok(Written { growth, receipts }));
-    assert_eq!(hex::encode(written.encode()), "000203010101020500000000000000");
+    assert_eq!(hex::encode(written.encode()), "00020306010101020500000000000000");
     let refusal = troupe_shard::WriteError::TooManyConcurrentValues { max: 9 };
     assert_eq!(hex::encode(WriteAnswer(Err(refusal)).encode()), "010009");
     let digest = DigestAnswer { may_vote: true, hash: Some(hash) };

@@ -3,8 +3,8 @@
 use crate::transact::{ItemAction, ItemOperation, TakeKind, TakeQuery, Transaction, TransactionBody};
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::{
-    JOB_QUOTA_LEFT_DIVISOR, OUTCOME_QUOTA_BYTES_MIN, QUOTA_COUNT_AGE_MS_MAX, QUOTA_CREDIT_DIVISOR,
-    QUOTA_JOB_KEY_BYTES, QUOTA_PAGE_PAUSE_MS, QUOTA_PAGE_ROWS, QUOTA_USER_OUTCOME_BYTES_MIN,
+    JOB_QUOTA_LEFT_DIVISOR, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_COUNT_AGE_MS_MAX, QUOTA_CREDIT_DIVISOR,
+    QUOTA_JOB_KEY_BYTES, QUOTA_PAGE_PAUSE_MS, QUOTA_PAGE_ROWS, QUOTA_USER_ALLOWANCE_BYTES_MIN,
     SORT_KEY_BYTES_MAX,
 };
 use troupe_causality::Value;
@@ -13,7 +13,7 @@ use troupe_shard::{ItemWrite, Quota, QuotaLimit, QuotaOwner};
 use troupe_store::totals::Growth;
 
 /// The partitions that count towards a quota: a prefix in each of some buckets.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct QuotaScope(pub(super) Vec<(BucketId, String)>);
 
 #[derive(Clone, Debug)]
@@ -24,6 +24,8 @@ pub struct CallerQuotas {
     pub key: Option<(QuotaScope, u64)>,
     /// For a user: the prefix, and the policy's limit of bytes.
     pub user: Option<(QuotaScope, Option<u64>)>,
+    /// Whether the user has to leave room for others in the quotas of the key and the bucket.
+    pub has_neighbours: bool,
 }
 
 /// What a write asks of the quotas, judged without reading an item.
@@ -89,46 +91,45 @@ impl CallerQuotas {
         bucket: Quota,
         [key, user, in_bucket]: [ScopeUsage; 3],
         factor: u64,
+        free_bytes: u64,
     ) -> [Quota; 3] {
         let bucket = in_bucket.with_writes_in_flight(bucket);
-        let of_bytes = |max: u64, usage: ScopeUsage, owner| {
-            let bytes = Some(QuotaLimit { max, used: usage.estimate().bytes.unsigned_abs(), owner });
-            Quota { items: None, bytes, outcome_bytes_max: Some(max.max(OUTCOME_QUOTA_BYTES_MIN)) }
-        };
-        let of_key =
-            self.key.as_ref().map(|(_, max)| of_bytes(*max, key, QuotaOwner::Key)).unwrap_or_default();
+        let key_max = self.key.as_ref().map(|(_, max)| *max);
+        let mut of_key = Quota::new(QuotaOwner::Key, None, key_max, key.estimate(), free_bytes);
+        of_key.outcomes.key = key_max.map(|max| max.max(QUOTA_ALLOWANCE_BYTES_MIN));
         let unshared = |of_user: Quota| [of_key, of_user, bucket].map(|quota| quota.times(factor));
-        let Some((scope, bytes_max)) = &self.user else { return unshared(Quota::default()) };
-        let mut own = bytes_max.map(|max| of_bytes(max, user, QuotaOwner::User)).unwrap_or_default();
+        let Some((_, bytes_max)) = self.user else { return unshared(Quota::default()) };
+        let mut own = Quota::new(QuotaOwner::User, None, bytes_max, user.estimate(), free_bytes);
         let smallest = [bucket, of_key, own].into_iter().filter_map(|quota| Some(quota.bytes?.max)).min();
-        own.outcome_bytes_max = smallest.map(|max| max.max(QUOTA_USER_OUTCOME_BYTES_MIN));
-        // Credentials for all partitions have no neighbours to leave room for.
-        if scope.0.iter().any(|(_, prefix)| prefix.is_empty()) {
+        own.outcomes.user = smallest.map(|max| max.max(QUOTA_USER_ALLOWANCE_BYTES_MIN));
+        if !self.has_neighbours {
             return unshared(own);
         }
-        [of_key, own.times(factor).and(share(bucket.and(of_key), user, *bytes_max, factor > 1)), bucket]
+        [of_key, own.times(factor).and(share(bucket.and(of_key), user, bytes_max, factor > 1)), bucket]
     }
 }
 
 /// A user's part of the `common` quotas: half of what the others leave, and more for moves of jobs. It is at least the
 /// user's own limit of bytes.
-fn share(common: Quota, user: ScopeUsage, bytes_max: Option<u64>, is_move: bool) -> Quota {
+fn share(mut common: Quota, user: ScopeUsage, bytes_max: Option<u64>, is_move: bool) -> Quota {
     let part = |common: QuotaLimit, counted: i64| {
         let available = common.room().saturating_add(counted).unsigned_abs();
-        available - if is_move { available.div_ceil(JOB_QUOTA_LEFT_DIVISOR) } else { available / 2 }
+        let left = if is_move { available.div_ceil(JOB_QUOTA_LEFT_DIVISOR) } else { available / 2 };
+        QuotaLimit { max: available - left, used: 0, owner: QuotaOwner::UserShare }
     };
-    let limit = |max, used: i64| QuotaLimit { max, used: used.unsigned_abs(), owner: QuotaOwner::UserShare };
-    // A lease reserves room for short keys, but the jobs that no count includes may have had the longest.
-    let unreserved =
-        if is_move { user.admitted().items.unsigned_abs() * SORT_KEY_BYTES_MAX as u64 } else { 0 };
-    let counted = user.counted();
-    let used = user.estimate();
-    let bytes = |common| part(common, counted.bytes).max(bytes_max.unwrap_or(0)).saturating_sub(unreserved);
-    Quota {
-        items: common.items.map(|common| limit(part(common, counted.items), used.items)),
-        bytes: common.bytes.map(|common| limit(bytes(common), used.bytes)),
-        outcome_bytes_max: None,
+    // A user's allowance can be far above its limit. A few greedy ones must not use up what the limits promise to the others.
+    if let Some(tombstones) = common.tombstone_bytes.as_mut().filter(|_| bytes_max.is_some()) {
+        tombstones.max /= 2;
     }
+    let assured = bytes_max.map_or(0, |max| i64::try_from(max).unwrap_or(i64::MAX));
+    let at_least =
+        |share: QuotaLimit, least: i64| QuotaLimit { max: share.max.max(least.unsigned_abs()), ..share };
+    let share = common.map(user.counted(), part).map(user.estimate(), add_used);
+    share.map(Growth { items: 0, bytes: assured, tombstone_bytes: assured }, at_least)
+}
+
+fn add_used(limit: QuotaLimit, more: i64) -> QuotaLimit {
+    QuotaLimit { used: limit.used.saturating_add_signed(more), ..limit }
 }
 
 impl WriteDemand {
@@ -145,6 +146,7 @@ impl WriteDemand {
         let item = |key_bytes, bytes, expires| {
             Growth::of_new_item(&transaction.partition, key_bytes, bytes, expires)
         };
+        let moved = |key_bytes| Growth { items: 0, bytes: 0, ..item(key_bytes, 0, false) };
         let growth = |operation: &ItemOperation| {
             let key_bytes = operation.sort_key.as_str().len();
             let bytes = operation.value_bytes();
@@ -159,14 +161,15 @@ impl WriteDemand {
                 Some(ItemAction::Enqueue { value, .. }) => {
                     item(key_bytes + QUOTA_JOB_KEY_BYTES, bytes, value.expiry().is_some())
                 }
-                Some(ItemAction::Requeue { .. }) => item(key_bytes, 0, false),
+                Some(ItemAction::Requeue { .. }) => moved(key_bytes),
             }
         };
         let leased = match transaction.body {
             TransactionBody::Take(TakeQuery { kind: TakeKind::Lease { .. }, items_max, .. }) => items_max,
             TransactionBody::Take(_) | TransactionBody::Operations(_) => 0,
         };
-        let moves = std::iter::repeat_n(item(QUOTA_JOB_KEY_BYTES, 0, false), leased);
+        // Only the leader knows the keys of the jobs.
+        let moves = std::iter::repeat_n(moved(SORT_KEY_BYTES_MAX), leased);
         let growth =
             transaction.operations().iter().map(growth).chain(moves).fold(Growth::default(), Growth::and);
         WriteDemand { growth, factor: transaction.quota_factor() }
@@ -174,9 +177,7 @@ impl WriteDemand {
 
     /// What has to be reserved. The coordinator refuses more than `quota` has room for.
     pub(super) fn within(self, quota: Quota) -> Growth {
-        let least =
-            |wanted: i64, limit: Option<QuotaLimit>| limit.map_or(wanted, |limit| wanted.min(limit.room()));
-        Growth { items: least(self.growth.items, quota.items), bytes: least(self.growth.bytes, quota.bytes) }
+        self.growth.combine(quota.room(), i64::min)
     }
 }
 
@@ -192,9 +193,8 @@ impl ScopeUsage {
     /// Whether this node may admit `growth` without a new count. The other `nodes` do not learn what it admits, so it gets
     /// only a part of the room.
     pub(super) fn has_credit(&self, quota: Quota, growth: Growth, nodes: usize) -> bool {
-        let Growth { items, bytes } = self.admitted().and(growth);
         let parts = (QUOTA_CREDIT_DIVISOR * nodes.max(1) as u64).cast_signed();
-        quota.check(Growth { items: items.saturating_mul(parts), bytes: bytes.saturating_mul(parts) }).is_ok()
+        quota.check(self.admitted().and(growth).map(|amount| amount.saturating_mul(parts))).is_ok()
     }
 
     /// Whether a write has ended that no count includes.
@@ -229,9 +229,7 @@ impl ScopeUsage {
     /// A partial count frees nothing.
     pub(super) fn end_count(&mut self, now_ms: u64, mut count: ScopeCount) {
         if count.is_partial {
-            let old = self.counted();
-            let new = count.stored;
-            count.stored = Growth { items: old.items.max(new.items), bytes: old.bytes.max(new.bytes) };
+            count.stored = count.stored.combine(self.counted(), i64::max);
         }
         self.last_count = Some((count, now_ms));
         self.being_counted = Growth::default();
@@ -242,21 +240,14 @@ impl ScopeUsage {
     }
 
     pub(super) fn end_write(&mut self, reserved: Growth, may_be_stored: bool) {
-        self.in_flight = self.in_flight.and(Growth { items: -reserved.items, bytes: -reserved.bytes });
+        self.in_flight = self.in_flight.and(reserved.map(i64::saturating_neg));
         if may_be_stored {
             self.ended = self.ended.and(reserved);
         }
     }
 
     fn with_writes_in_flight(&self, quota: Quota) -> Quota {
-        let add = |limit: Option<QuotaLimit>, more| {
-            limit.map(|limit| QuotaLimit { used: limit.used.saturating_add_signed(more), ..limit })
-        };
-        Quota {
-            items: add(quota.items, self.in_flight.items),
-            bytes: add(quota.bytes, self.in_flight.bytes),
-            ..quota
-        }
+        quota.map(self.in_flight, add_used)
     }
 
     fn admitted(&self) -> Growth {
@@ -269,122 +260,4 @@ impl ScopeUsage {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use troupe_base::ids::{Partition, PartitionKey, SortKey};
-
-    fn bytes(bytes: i64) -> Growth {
-        Growth { items: 0, bytes }
-    }
-
-    fn counted(stored: i64, scanned: u64) -> ScopeUsage {
-        let mut usage = ScopeUsage::default();
-        usage.end_count(0, ScopeCount { stored: bytes(stored), scanned, is_partial: false });
-        usage
-    }
-
-    fn quota(max: u64, used: u64) -> Quota {
-        Quota { bytes: Some(QuotaLimit { max, used, owner: QuotaOwner::Bucket }), ..Quota::default() }
-    }
-
-    #[test]
-    fn a_count_replaces_only_the_writes_that_ended_before_it_began() {
-        let mut usage = counted(0, 0);
-        usage.begin_write(bytes(1 + 10 + 100 + 1000));
-        usage.end_write(bytes(1), true);
-        usage.begin_count();
-        usage.end_write(bytes(10), true);
-        usage.end_write(bytes(100), false);
-        assert_eq!(usage.estimate(), bytes(1011));
-        usage.end_count(0, ScopeCount { stored: bytes(5), ..ScopeCount::default() });
-        assert_eq!(usage.estimate(), bytes(1015));
-        usage.end_count(0, ScopeCount { is_partial: true, ..ScopeCount::default() });
-        assert_eq!(usage.counted(), bytes(5));
-    }
-
-    #[test]
-    fn a_scope_has_changed_from_the_end_of_a_write_until_the_next_count_begins() {
-        let mut usage = counted(0, 0);
-        let growth = Growth { items: 2, bytes: 10 };
-        let items = Some(QuotaLimit { max: 9, used: 1, owner: QuotaOwner::Bucket });
-        let room = |usage: &ScopeUsage| {
-            usage.with_writes_in_flight(Quota { items, ..Quota::default() }).items.unwrap().room()
-        };
-        usage.begin_write(growth);
-        assert_eq!((usage.has_changed(), room(&usage)), (false, 6));
-        usage.end_write(growth, true);
-        assert_eq!((usage.has_changed(), room(&usage), usage.counts_begun()), (true, 8, 0));
-        usage.begin_count();
-        assert_eq!((usage.has_changed(), usage.counts_begun()), (false, 1));
-    }
-
-    #[test]
-    fn a_job_reserves_room_for_its_key_but_no_more_than_there_is() {
-        let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
-        let growth = Growth::of_new_item(&partition, 4 + QUOTA_JOB_KEY_BYTES, 1, false);
-        let action = Some(ItemAction::Enqueue { value: Value::Bytes(b"v"[..].into()), delay_ms: 0 });
-        let sort_key = SortKey::new("name").unwrap();
-        let job = ItemOperation { sort_key, condition: None, wants_values: false, action };
-        let body = TransactionBody::Operations(vec![job]);
-        let transaction = Transaction { partition, once: None, body, answer_bytes_max: 0, quota: None };
-        let demand = WriteDemand::of_transaction(&transaction);
-        assert_eq!(demand.within(Quota::default()), growth);
-        assert_eq!(demand.within(quota(10, 3)), Growth { bytes: 7, ..growth });
-    }
-
-    #[test]
-    fn the_nodes_divide_an_eighth_of_the_room() {
-        let has_credit = |growth, nodes| counted(200, 0).has_credit(quota(1000, 200), bytes(growth), nodes);
-        assert!(has_credit(100, 1) && !has_credit(101, 1) && has_credit(25, 4) && !has_credit(26, 4));
-    }
-
-    #[test]
-    fn a_write_waits_only_for_the_first_count_and_for_short_ones() {
-        let short = counted(0, 10);
-        let long = counted(0, 2 * QUOTA_PAGE_ROWS as u64);
-        assert_eq!(ScopeUsage::default().recount(0, false), Recount::BeforeTheWrite);
-        assert_eq!(
-            [short.recount(0, false), short.recount(0, true)],
-            [Recount::NotYet, Recount::BeforeTheWrite]
-        );
-        assert_eq!(short.recount(QUOTA_COUNT_AGE_MS_MAX, false), Recount::InBackground);
-        assert_eq!(
-            [1, 2].map(|pages| long.recount(pages * QUOTA_PAGE_PAUSE_MS, true)),
-            [Recount::NotYet, Recount::InBackground]
-        );
-    }
-
-    /// The quota of a user who holds 1,000 of the 3,000 bytes in a bucket for 10,000.
-    fn of_user(prefix: &str, max: Option<u64>, factor: u64, [own, all]: [Growth; 2]) -> Quota {
-        let bucket = BucketId([1; 32]);
-        let caller =
-            CallerQuotas { bucket, key: None, user: Some((QuotaScope::of_prefix(bucket, prefix), max)) };
-        let mut usage = [ScopeUsage::default(), counted(1000, 1), ScopeUsage::default()];
-        usage[1].begin_write(own);
-        usage[2].begin_write(all);
-        caller.quotas(quota(10_000, 3000), usage, factor).into_iter().fold(Quota::default(), Quota::and)
-    }
-
-    #[test]
-    fn a_user_without_a_limit_of_its_own_leaves_as_much_as_it_holds() {
-        let room = |prefix, max| of_user(prefix, max, 1, [bytes(0); 2]).bytes.unwrap().room();
-        assert_eq!([room("u/", None), room("u/", Some(7000)), room("", None)], [3000, 6000, 7000]);
-        assert_eq!(
-            of_user("u/", None, 1, [bytes(0); 2]).outcome_bytes_max,
-            Some(QUOTA_USER_OUTCOME_BYTES_MIN)
-        );
-    }
-
-    #[test]
-    fn the_moves_of_a_user_leave_a_quarter_even_if_its_jobs_have_the_longest_keys() {
-        let room = |max, items| of_user("u/", max, 4, [Growth { items, bytes: 0 }; 2]).bytes.unwrap().room();
-        assert_eq!([room(None, 0), room(Some(3000), 0), room(Some(1000), 0)], [5000, 5000, 3000]);
-        assert_eq!([room(None, 5), room(Some(3000), 5)], [0, 0]);
-    }
-
-    #[test]
-    fn the_writes_in_flight_of_other_users_count_against_the_bucket() {
-        let room = |max| of_user("u/", max, 1, [bytes(0), bytes(4000)]).bytes.unwrap().room();
-        assert_eq!([room(None), room(Some(7000))], [1000, 3000]);
-    }
-}
+mod tests;

@@ -14,13 +14,12 @@ pub use self::core::{CallerQuotas, QuotaScope, WriteDemand};
 use self::core::{Recount, ScopeCount, ScopeUsage};
 use super::router::Router;
 use super::totals;
-use super::transact::OperationResult;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedMutexGuard;
 use troupe_base::clock::monotonic_now;
-use troupe_base::limits::{QUOTA_JOB_KEY_BYTES, QUOTA_SCOPES_MAX, SHARD_COUNT, WRITE_TIMEOUT_S};
+use troupe_base::limits::{QUOTA_SCOPES_MAX, SHARD_COUNT, WRITE_TIMEOUT_S};
 use troupe_base::request_context::{current_account, on_account};
 use troupe_shard::Quota;
 use troupe_store::totals::Growth;
@@ -72,7 +71,8 @@ impl QuotaScopes {
                 .map(|_| self.buckets.get(&QuotaScope::of_prefix(caller.bucket, ""))),
         ];
         let quotas = |usage| {
-            caller.quotas(router.shards().quota(caller.bucket).unwrap_or_default(), usage, demand.factor)
+            let bucket = router.shards().quota(caller.bucket).unwrap_or_default();
+            caller.quotas(bucket, usage, demand.factor, router.shards().store().free_bytes())
         };
         let nodes = router.layout().version().roles.len();
         let [counted @ .., _bucket] = &scopes;
@@ -123,15 +123,6 @@ impl QuotaReservation {
     /// Whether the caller has temporary credentials.
     pub fn is_of_user(&self) -> bool {
         matches!(self.scopes, [_, Some(_), _])
-    }
-
-    /// Adds the bytes by which the keys of leased jobs were longer than their lease assumed.
-    pub fn add_leased(&mut self, jobs: &[OperationResult]) {
-        let keys = jobs.iter().filter_map(|job| job.sort_key.as_ref());
-        let bytes: usize = keys.map(|key| key.as_str().len().saturating_sub(QUOTA_JOB_KEY_BYTES)).sum();
-        let more = Growth { items: 0, bytes: (bytes as u64).cast_signed() };
-        self.scopes.iter().flatten().for_each(|scope| scope.usage().begin_write(more));
-        self.reserved = self.reserved.and(more);
     }
 
     /// Ends the reservation of a write that has been stored, or that certainly never will be.
@@ -224,11 +215,7 @@ impl TrackedScope {
         }
         if !buckets.is_empty() {
             let found = totals::collect(&router, &buckets).await;
-            for total in found.held.values() {
-                let items = total.stored_items.cast_signed();
-                let bytes = total.stored_bytes.cast_signed();
-                count.stored = count.stored.and(Growth { items, bytes });
-            }
+            count.stored = found.held.into_values().map(Growth::from).fold(count.stored, Growth::and);
             count.is_partial |= found.shards.len() < SHARD_COUNT;
         }
         self.usage().end_count(self.now_ms(), count);

@@ -1,19 +1,22 @@
 //! Bounds the disk space of the outcomes that one node has recorded as a leader, and purges the old ones.
 //!
-//! The count is kept in memory, so it starts again with the node.
+//! An outcome counts in three *pools*: those of its bucket, its key and the node. A [`Ledger`] divides each among its accounts.
+//! The count is kept in memory, so it starts again with the node. The free space, which bounds the node's pool, does not.
 
-use super::request::{Transaction, TransactionBody};
+use super::request::{ItemOperation, RequestOutcome, Transaction, TransactionBody};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use troupe_base::account::{Account, Ledger};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{BucketId, ShardIndex};
 use troupe_base::job;
 use troupe_base::limits::{
-    OUTCOME_BYTES_MAX, OUTCOME_BYTES_PER_FREE, OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S, OUTCOME_PURGE_ROWS,
-    OUTCOME_USER_BYTES_ASSURED,
+    FREE_SPACE_DIVISOR, OUTCOME_BYTES_MAX, OUTCOME_BYTES_MIN, OUTCOME_BYTES_PER_FREE, OUTCOME_KEPT_MS,
+    OUTCOME_PART_BYTES, OUTCOME_PURGE_INTERVAL_S, OUTCOME_PURGE_ROWS, OUTCOME_USER_BYTES_ASSURED,
 };
-use troupe_shard::{Shards, WriteError};
+use troupe_shard::{OutcomeLimits, Quota, Shards, WriteError};
 use troupe_store::lane::Owner;
 use troupe_store::outcomes::{OutcomeSpan, Outcomes};
 use troupe_store::{Write, outcomes};
@@ -21,71 +24,218 @@ use troupe_store::{Write, outcomes};
 /// Outcomes are counted together for this long.
 const PERIOD_MS: u64 = 60_000;
 
-/// The size of each ledger.
-const LEDGER_BYTES: u64 = OUTCOME_BYTES_MAX / 2;
+/// Whose outcomes count together. The order of the variants is the wire format.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum OutcomePool {
+    /// Those of all callers.
+    Node,
+    Bucket(BucketId),
+    /// Those of an access key and its users.
+    Key(Account),
+}
 
-/// The bytes of outcomes that are not purged yet.
-#[derive(Debug)]
-pub(super) struct OutcomeBudget {
+/// The outcomes that are not purged yet. Clones share them.
+#[derive(Clone)]
+pub(crate) struct OutcomeBudget {
+    pools: Arc<Mutex<Pools>>,
+    started: Instant,
+}
+
+/// Room for the largest outcome that a request can have. It is released on drop.
+pub(super) struct OutcomeReservation {
+    budget: OutcomeBudget,
+    account: OutcomeAccount,
+    bytes: u64,
+}
+
+#[derive(Debug, Default)]
+struct Pools {
     /// When each period began, and what was recorded in it. The oldest comes first.
     periods: VecDeque<(u64, BTreeMap<OutcomeAccount, u64>)>,
-    /// For outcomes without and with values, so that large jobs leave room for acknowledgements and locks.
-    ledgers: [Ledger; 2],
+    /// What is recorded or reserved.
+    ledgers: BTreeMap<(OutcomePool, OutcomeKind), Ledger>,
+    /// When a pool last had no room, and for which bucket.
+    last_refusal: Option<(u64, BucketId)>,
+}
+
+/// Each kind has pools of its own. So large jobs leave room for locks, and an account which has written too much can delete.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum OutcomeKind {
+    Values,
+    Deletions,
+    Rest,
 }
 
 /// The outcomes of one kind that an account has in a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct OutcomeAccount {
+struct OutcomeAccount {
     bucket: BucketId,
     owner: Account,
-    has_values: bool,
-    /// Deletions have a quota of their own, so that an account which has written too much can still delete.
-    only_deletes: bool,
-}
-
-impl OutcomeAccount {
-    pub(super) fn of(owner: Option<Account>, transaction: &Transaction) -> OutcomeAccount {
-        let has_values = matches!(transaction.body, TransactionBody::Take(_))
-            || transaction.operations().iter().any(|operation| operation.wants_values);
-        let owner = owner.unwrap_or(Account::of_key([0; 12]));
-        let only_deletes = !has_values && transaction.adds_no_value();
-        OutcomeAccount { bucket: transaction.partition.bucket, owner, has_values, only_deletes }
-    }
+    kind: OutcomeKind,
 }
 
 impl Default for OutcomeBudget {
     fn default() -> OutcomeBudget {
-        let ledgers = std::array::from_fn(|_| Ledger::new(LEDGER_BYTES, OUTCOME_BYTES_PER_FREE));
-        OutcomeBudget { periods: VecDeque::new(), ledgers }
+        OutcomeBudget { pools: Arc::default(), started: monotonic_now() }
     }
 }
 
 impl OutcomeBudget {
-    /// Whether the account may record more. `now_ms` is monotonic, and `quota` the bytes that its quotas allow.
-    pub(super) fn has_room(&mut self, now_ms: u64, account: OutcomeAccount, quota: Option<u64>) -> bool {
-        let is_purged = |(began, _): &mut (u64, _)| *began + PERIOD_MS + OUTCOME_KEPT_MS <= now_ms;
-        while let Some((_, purged)) = self.periods.pop_front_if(is_purged) {
-            purged
-                .into_iter()
-                .for_each(|(account, bytes)| self.ledger(account).release(account.owner, bytes));
+    /// `None` if the transaction has no id, or there is no room. `free_bytes` is the space of this node's store.
+    pub(super) fn reserve(
+        &self,
+        owner: Option<Account>,
+        transaction: &Transaction,
+        quota: Option<Quota>,
+        mut free_bytes: u64,
+    ) -> Option<OutcomeReservation> {
+        transaction.once?;
+        let operations = transaction.operations();
+        let reads = operations.iter().any(|operation| operation.wants_values);
+        let only_deletes = !reads && transaction.adds_no_value();
+        // A store that is nearly full must not refuse what empties it.
+        if only_deletes && free_bytes / FREE_SPACE_DIVISOR < OUTCOME_BYTES_MIN {
+            free_bytes = u64::MAX;
         }
-        let held: u64 = self.periods.iter().filter_map(|(_, accounts)| accounts.get(&account)).sum();
-        let ledger = self.ledger(account);
-        let is_assured =
-            ledger.held(account.owner) < OUTCOME_USER_BYTES_ASSURED && ledger.total() < LEDGER_BYTES;
-        (is_assured || ledger.fits(account.owner, 1)) && quota.is_none_or(|quota| held < quota)
+        let (kind, values) = if reads || matches!(transaction.body, TransactionBody::Take(_)) {
+            (OutcomeKind::Values, transaction.answer_bytes_max)
+        } else {
+            (if only_deletes { OutcomeKind::Deletions } else { OutcomeKind::Rest }, 0)
+        };
+        let key_bytes = |operation: &ItemOperation| operation.sort_key.as_str().len();
+        let bytes = size(operations.iter().map(key_bytes)).saturating_add(values as u64);
+        let owner = owner.unwrap_or(Account::of_key([0; 12]));
+        let account = OutcomeAccount { bucket: transaction.partition.bucket, owner, kind };
+        let (mut pools, now_ms) = self.lock();
+        let is_reserved =
+            pools.reserve(now_ms, account, bytes, quota.unwrap_or_default().outcomes, free_bytes);
+        is_reserved.then(|| OutcomeReservation { budget: self.clone(), account, bytes })
     }
 
-    pub(super) fn charge(&mut self, now_ms: u64, account: OutcomeAccount, bytes: u64) {
-        self.ledger(account).charge(account.owner, bytes);
+    /// Replaces a reservation by the outcome, if that is recorded. Repetitions are charged too.
+    pub(super) fn record(
+        &self,
+        mut room: OutcomeReservation,
+        transaction: &Transaction,
+        outcome: &RequestOutcome,
+    ) {
+        let bytes = match outcome {
+            _ if !transaction.ends_with(outcome) => return,
+            Ok(results) => size(results.iter().map(super::OperationResult::bytes)),
+            Err(WriteError::ConditionFailed(failed)) => {
+                size(failed.iter().map(|item| item.sort_key.as_str().len()))
+            }
+            Err(_) => OUTCOME_PART_BYTES as u64,
+        };
+        let (mut pools, now_ms) = self.lock();
+        pools.release(room.account, std::mem::take(&mut room.bytes));
+        pools.record(now_ms, room.account, bytes);
+    }
+
+    /// See [`crate::Replicas::own_outcome_bytes`].
+    pub(crate) fn bytes(&self, pool: OutcomePool) -> u64 {
+        let (pools, _) = self.lock();
+        let kinds = pools.ledgers.range((pool, OutcomeKind::Values)..=(pool, OutcomeKind::Rest));
+        kinds.map(|(_, ledger)| ledger.total()).sum()
+    }
+
+    /// See [`crate::Replicas::short_of_outcomes`].
+    pub(crate) fn short_bucket(&self) -> Option<BucketId> {
+        let (pools, now_ms) = self.lock();
+        pools.last_refusal.filter(|(at_ms, _)| now_ms < at_ms + OUTCOME_KEPT_MS).map(|(_, bucket)| bucket)
+    }
+
+    fn lock(&self) -> (MutexGuard<'_, Pools>, u64) {
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let now_ms =
+            u64::try_from(monotonic_now().duration_since(self.started).as_millis()).unwrap_or(u64::MAX);
+        pools.forget_purged(now_ms);
+        (pools, now_ms)
+    }
+}
+
+impl Drop for OutcomeReservation {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            self.budget.lock().0.release(self.account, self.bytes);
+        }
+    }
+}
+
+/// What an outcome counts whose parts have these bytes of keys and values.
+fn size(parts: impl Iterator<Item = usize>) -> u64 {
+    parts.fold(OUTCOME_PART_BYTES, |sum, bytes| sum + OUTCOME_PART_BYTES + bytes) as u64
+}
+
+impl OutcomeAccount {
+    fn pools(self) -> [(OutcomePool, OutcomeKind); 3] {
+        [OutcomePool::Node, OutcomePool::Bucket(self.bucket), OutcomePool::Key(self.owner.key())]
+            .map(|pool| (pool, self.kind))
+    }
+}
+
+impl Pools {
+    fn reserve(
+        &mut self,
+        now_ms: u64,
+        account: OutcomeAccount,
+        bytes: u64,
+        limits: OutcomeLimits,
+        free_bytes: u64,
+    ) -> bool {
+        let pools = account.pools();
+        let of_node = self.ledgers.get(&pools[0]);
+        if limits.user.is_some_and(|max| of_node.map_or(0, |ledger| ledger.held(account.owner)) >= max) {
+            return false;
+        }
+        let space = free_bytes.saturating_add(of_node.map_or(0, Ledger::total)) / FREE_SPACE_DIVISOR;
+        let sizes = [Some(space.clamp(OUTCOME_BYTES_MIN, OUTCOME_BYTES_MAX)), limits.bucket, limits.key];
+        let has_room = pools.iter().zip(sizes).all(|(pool, size)| {
+            let Some(size) = size else { return true };
+            let mut empty = Ledger::new(size, OUTCOME_BYTES_PER_FREE);
+            let ledger = self.ledgers.get_mut(pool).unwrap_or(&mut empty);
+            ledger.resize(size);
+            let is_small = ledger.held(account.owner).max(bytes) < OUTCOME_USER_BYTES_ASSURED;
+            ledger.fits(account.owner, bytes) || (is_small && ledger.total() < size)
+        });
+        if has_room {
+            self.charge(account, bytes);
+        } else {
+            self.last_refusal = Some((now_ms, account.bucket));
+        }
+        has_room
+    }
+
+    fn record(&mut self, now_ms: u64, account: OutcomeAccount, bytes: u64) {
+        self.charge(account, bytes);
         match self.periods.back_mut().filter(|(began, _)| now_ms < began + PERIOD_MS) {
             Some((_, accounts)) => *accounts.entry(account).or_default() += bytes,
             None => self.periods.push_back((now_ms, [(account, bytes)].into())),
         }
     }
 
-    fn ledger(&mut self, account: OutcomeAccount) -> &mut Ledger {
-        &mut self.ledgers[usize::from(account.has_values)]
+    fn forget_purged(&mut self, now_ms: u64) {
+        let is_purged = |(began, _): &mut (u64, _)| *began + PERIOD_MS + OUTCOME_KEPT_MS <= now_ms;
+        while let Some((_, purged)) = self.periods.pop_front_if(is_purged) {
+            purged.into_iter().for_each(|(account, bytes)| self.release(account, bytes));
+        }
+    }
+
+    fn charge(&mut self, account: OutcomeAccount, bytes: u64) {
+        for pool in account.pools() {
+            let ledger = self.ledgers.entry(pool).or_insert_with(|| Ledger::new(0, OUTCOME_BYTES_PER_FREE));
+            ledger.charge(account.owner, bytes);
+        }
+    }
+
+    fn release(&mut self, account: OutcomeAccount, bytes: u64) {
+        for pool in account.pools() {
+            let Some(ledger) = self.ledgers.get_mut(&pool) else { continue };
+            ledger.release(account.owner, bytes);
+            if ledger.total() == 0 {
+                self.ledgers.remove(&pool);
+            }
+        }
     }
 }
 
@@ -116,50 +266,4 @@ async fn purge(shards: &Shards, shard: ShardIndex, upto_ms: u64) -> Result<(), W
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use troupe_base::limits::{OUTCOME_PART_BYTES, QUOTA_USER_OUTCOME_BYTES_MIN};
-
-    #[test]
-    fn a_steady_user_always_has_room_and_one_without_room_can_delete() {
-        let owner = Account::of_key([1; 12]).user("bucket", "u/");
-        let writes =
-            OutcomeAccount { bucket: BucketId([1; 32]), owner, has_values: false, only_deletes: false };
-        let mut budget = OutcomeBudget::default();
-        let quota = Some(QUOTA_USER_OUTCOME_BYTES_MIN);
-        let end_ms = 3 * OUTCOME_KEPT_MS;
-        for now_ms in (0..end_ms).step_by(1000) {
-            assert!(budget.has_room(now_ms, writes, quota));
-            budget.charge(now_ms, writes, 20 * (1 + 100) * OUTCOME_PART_BYTES as u64);
-        }
-        budget.charge(end_ms, writes, QUOTA_USER_OUTCOME_BYTES_MIN / 2);
-        assert!(!budget.has_room(end_ms, writes, quota));
-        assert!(budget.has_room(end_ms, OutcomeAccount { only_deletes: true, ..writes }, quota));
-    }
-
-    #[test]
-    fn greedy_users_leave_room_for_others_and_get_their_own_back_after_the_purge() {
-        let key = OutcomeAccount {
-            bucket: BucketId([1; 32]),
-            owner: Account::of_key([1; 12]),
-            has_values: true,
-            only_deletes: false,
-        };
-        let user =
-            |number: u8| OutcomeAccount { owner: key.owner.user("bucket", &number.to_string()), ..key };
-        let mut budget = OutcomeBudget::default();
-        budget.charge(0, key, 1 << 20);
-        for greedy in (0..30).map(user) {
-            while budget.has_room(1, greedy, None) {
-                budget.charge(1, greedy, 1 << 20);
-            }
-        }
-        let accounts = [user(0), OutcomeAccount { has_values: false, ..user(0) }, user(30), key];
-        assert_eq!(
-            accounts.map(|account| budget.has_room(OUTCOME_KEPT_MS, account, None)),
-            [false, true, true, true]
-        );
-        assert!(!budget.has_room(OUTCOME_KEPT_MS, key, Some(1 << 20)));
-        assert!(budget.has_room(OUTCOME_KEPT_MS + PERIOD_MS, user(0), Some(1)));
-    }
-}
+mod tests;

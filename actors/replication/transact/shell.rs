@@ -5,7 +5,7 @@ use super::backlog::{Backlog, BacklogEntry};
 use super::candidates::TakeCandidates;
 use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
 use super::group::QueuedTransaction;
-use super::outcomes::{OutcomeAccount, OutcomeBudget};
+use super::outcomes::{OutcomeBudget, OutcomeReservation};
 use super::request::{RequestOutcome, TakeKind, Transaction};
 use crate::message::{Message, RegisterAnswer, decode};
 use crate::router::Router;
@@ -24,9 +24,9 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
-    CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OUTCOME_PART_BYTES, PROPOSAL_IDLE_MS,
-    PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS,
-    TAKEOVER_MS_MAX, TAKEOVER_PHASES,
+    CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, PROPOSAL_IDLE_MS, PROPOSAL_KEPT_BYTES_MAX,
+    PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS, TAKEOVER_MS_MAX,
+    TAKEOVER_PHASES,
 };
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_base::request_context::CorrelationIds;
@@ -44,7 +44,7 @@ pub(crate) struct LeaderQueues(Arc<Leadership>);
 struct Leadership {
     /// By shard index.
     queues: Vec<Mutex<LeaderQueue>>,
-    budget: Mutex<OutcomeBudget>,
+    outcomes: OutcomeBudget,
     started: Instant,
     /// The last result of [`LeaderQueues::job_time`].
     job_time: Mutex<WallMs>,
@@ -123,6 +123,7 @@ struct Client {
     /// and has not been away since, so it is not sent back.
     times_first: u64,
     candidates: Option<Arc<SharedCandidates>>,
+    outcome_room: Option<OutcomeReservation>,
     answer: oneshot::Sender<RequestOutcome>,
 }
 
@@ -134,7 +135,7 @@ impl Default for LeaderQueues {
         let started = Instant::now();
         LeaderQueues(Arc::new(Leadership {
             queues,
-            budget: Mutex::default(),
+            outcomes: OutcomeBudget::default(),
             started,
             job_time: Mutex::new(WallMs(0)),
             leading: RwLock::default(),
@@ -185,9 +186,8 @@ impl LeaderQueues {
         lock(&self.0.queues[shard.index()])
     }
 
-    /// The budget of outcomes, and its time.
-    fn budget(&self) -> (MutexGuard<'_, OutcomeBudget>, u64) {
-        (lock(&self.0.budget), self.now_ms())
+    pub(crate) fn outcomes(&self) -> &OutcomeBudget {
+        &self.0.outcomes
     }
 
     fn now_ms(&self) -> u64 {
@@ -201,21 +201,8 @@ impl LeaderQueues {
 
     /// Answers a request, and charges its outcome if that is recorded. Repetitions are charged too.
     fn answer(&self, waiting: Waiting, outcome: RequestOutcome) {
-        let transaction = &waiting.request.transaction;
-        if transaction.once.is_some() && transaction.ends_with(&outcome) {
-            let bytes: usize = match &outcome {
-                Ok(results) => results.iter().map(|result| OUTCOME_PART_BYTES + result.bytes()).sum(),
-                Err(WriteError::ConditionFailed(failed)) => {
-                    failed.iter().map(|item| OUTCOME_PART_BYTES + item.sort_key.as_str().len()).sum()
-                }
-                Err(_) => 0,
-            };
-            let (mut budget, now_ms) = self.budget();
-            budget.charge(
-                now_ms,
-                OutcomeAccount::of(waiting.account, transaction),
-                (OUTCOME_PART_BYTES + bytes) as u64,
-            );
+        if let Some(room) = waiting.client.outcome_room {
+            self.outcomes().record(room, &waiting.request.transaction, &outcome);
         }
         // The client may have hung up.
         let _ = waiting.client.answer.send(outcome);
@@ -255,20 +242,16 @@ pub(super) fn enqueue(
     let of_bucket = router.shards().quota(transaction.partition.bucket);
     let of_bucket = of_bucket.map(|quota| quota.times(transaction.quota_factor()));
     let quota = of_bucket.into_iter().chain(transaction.quota).reduce(Quota::and);
-    let may_record = transaction.once.is_some() && {
-        let (mut budget, now_ms) = queues.budget();
-        budget.has_room(
-            now_ms,
-            OutcomeAccount::of(account, transaction),
-            quota.and_then(|quota| quota.outcome_bytes_max),
-        )
-    };
+    let outcome_room =
+        queues.outcomes().reserve(account, transaction, quota, router.shards().store().free_bytes());
+    let may_record = outcome_room.is_some();
     let request =
         QueuedTransaction { transaction: Arc::clone(transaction), candidates: None, quota, may_record };
     let (answer, answered) = oneshot::channel();
     let is_first = router.is_first_leader(transaction.partition.shard());
     submit(router, queues, transaction.partition.shard(), |queue| {
-        let client = Client { ids, waits_for_disk, times_first: queue.times_first, candidates, answer };
+        let client =
+            Client { ids, waits_for_disk, times_first: queue.times_first, candidates, outcome_room, answer };
         queue.times_first += u64::from(is_first);
         if let Some(refused) = queue.waiting.push(Waiting { account, request, client }) {
             let _ = refused.client.answer.send(Err(WriteError::Contended));

@@ -115,7 +115,7 @@ impl<'r> Writer<'r> {
         for checked in join_all(checks).await {
             // Parts commit in any order, or fail. So a part that shrinks frees no quota for the others.
             let growth = checked?.growth;
-            total = total.and(Growth { bytes: growth.bytes.max(0), ..growth });
+            total = total.and(growth.map(|amount| amount.max(0)));
         }
         match parts.first().and_then(|part| shards.quota_of(&part.writes, self.quota)) {
             Some(quota) => Ok(quota.check(total)?),

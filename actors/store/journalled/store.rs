@@ -17,7 +17,7 @@ use crate::write_set::WriteSet;
 use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, Write, summary};
 use arc_swap::ArcSwap;
 use std::io;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use troupe_base::clock::monotonic_now;
@@ -41,6 +41,7 @@ pub struct JournalledStore<T, F> {
     /// The memtables as published to readers.
     tables: ArcSwap<Memtables>,
     digests: SegmentDigests,
+    free_bytes: AtomicU64,
     /// Held while the journal is written and synced.
     writer: Mutex<WriteState<F>>,
     /// A copy of the writer's figures, for callers that must not wait for the disk.
@@ -164,6 +165,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             is_stopping: false,
         };
         let store = JournalledStore {
+            free_bytes: tree.free_bytes().into(),
             tree,
             durability,
             deleted_run_rows_min: DELETED_RUN_ROWS_MIN,
@@ -275,12 +277,17 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
     }
 
     fn check_free_space(&self) -> Result<(), CommitError> {
+        self.free_bytes.store(self.tree.free_bytes(), Ordering::Relaxed);
         // A reservation allocates disk blocks, so it is skipped while space is plentiful.
         if self.writer().stalled.is_none() && !self.tree.is_low_on_space() {
             return Ok(());
         }
         let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
         self.reserve_space(SpaceNeed { shared_bytes: 0, own_bytes: FREE_SPACE_PROBE_BYTES })
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.free_bytes.load(Ordering::Relaxed)
     }
 
     fn digests(&self) -> &SegmentDigests {

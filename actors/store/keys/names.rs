@@ -95,7 +95,9 @@ fn split_state(row: &[u8]) -> Option<(Option<PartitionState>, &[u8])> {
             let stored_bytes = u64::from_be_bytes(*stored_bytes);
             let rows = u64::from_be_bytes(*rows);
             let digest = u64::from_be_bytes(*digest);
-            let state = PartitionState { counters: PartitionCounters::default(), rows, digest, stored_bytes };
+            let counters = PartitionCounters::default();
+            let state =
+                PartitionState { counters, rows, digest, stored_bytes, tombstone_bytes: stored_bytes };
             Some((Some(state), row))
         }
         _ => None,
@@ -167,7 +169,7 @@ mod tests {
             bucket: [u8; 32], name in "\\PC{1,200}", state in prop::option::of(any::<(u64, u64, u64)>()),
         ) {
             let partition = Partition::new(BucketId(bucket), PartitionKey::new(&name).unwrap());
-            let unlisted = state.map(|(rows, digest, stored_bytes)| PartitionState { rows, digest, stored_bytes, ..PartitionState::default() });
+            let unlisted = state.map(|(rows, digest, stored_bytes)| PartitionState { rows, digest, stored_bytes, tombstone_bytes: stored_bytes, ..PartitionState::default() });
             let row = row(&partition, unlisted);
             let hash = partition.hash;
             prop_assert_eq!(decode(&view_with(partition.bucket), hash, &row), Ok(Some(NamesRow { partition, unlisted })));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! bucket tag[8] ‖ partition key  →  postcard(PartitionState): entries, conflicts, values, bytes, rows as varints ‖ digest u64 LE
-//!                                ‖ stored bytes as a varint ‖ checksum[2]
+//!                                ‖ stored bytes and tombstone bytes as varints ‖ checksum[2]
 //! ```
 //!
 //! A partition whose counters are all zero has no row here and is never listed. Its state is then in
@@ -20,8 +20,8 @@ use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 
 pub(crate) const NAME: &str = "partitions";
 
-/// Six varints of up to ten bytes, and the digest.
-const STATE_BYTES_MAX: usize = 68;
+/// Seven varints of up to ten bytes, and the digest.
+const STATE_BYTES_MAX: usize = 78;
 
 /// Replaces the content of `key` with a partition's key.
 pub(crate) fn write_key(key: &mut Vec<u8>, partition: &Partition) {
@@ -89,24 +89,25 @@ mod tests {
     fn the_bytes_of_a_row_never_change() {
         assert_eq!(hex::encode(key([7; 32], "mail")), format!("{}6d61696c", "07".repeat(8)));
         let counters = PartitionCounters { entries: 1, conflicts: 0, values: 300, bytes: 70_000 };
-        let state = PartitionState { counters, rows: 200, digest: 0x0102, stored_bytes: 300 };
+        let state =
+            PartitionState { counters, rows: 200, digest: 0x0102, stored_bytes: 300, tombstone_bytes: 9 };
         let row = row(b"key", state);
-        assert_eq!(hex::encode(&row[..row.len() - 2]), "0100ac02f0a204c8010201000000000000ac02");
+        assert_eq!(hex::encode(&row[..row.len() - 2]), "0100ac02f0a204c8010201000000000000ac0209");
         assert_eq!(decode(b"kez", &row), None, "it is another partition's");
     }
 
     proptest! {
         #[test]
         fn a_row_is_read_as_it_was_written(
-            bucket: [u8; 32], name in "\\PC{1,200}", numbers: [u64; 7],
+            bucket: [u8; 32], name in "\\PC{1,200}", numbers: [u64; 8],
         ) {
             let key = key(bucket, &name);
             prop_assert_eq!(partition_key(&key), Some(name.as_str()));
             let partition = Partition::new(BucketId(bucket), PartitionKey::new(&name).unwrap());
             prop_assert_eq!(partition_of(&buckets::tests::view_with(partition.bucket), &key), Ok(Some(partition)));
-            let [entries, conflicts, values, bytes, rows, digest, stored_bytes] = numbers;
+            let [entries, conflicts, values, bytes, rows, digest, stored_bytes, tombstone_bytes] = numbers;
             let counters = PartitionCounters { entries, conflicts, values, bytes };
-            let state = PartitionState { counters, rows, digest, stored_bytes };
+            let state = PartitionState { counters, rows, digest, stored_bytes, tombstone_bytes };
             prop_assert_eq!(decode(&key, &row(&key, state)), Some(state));
         }
 

@@ -138,13 +138,13 @@ mod tests {
         assert_eq!(decode_segments(&segments_key(ShardIndex::FIRST), &row), None, "it is another shard's");
         let key = totals_key(bucket, shard);
         let row = encode_total(&key, total).unwrap();
-        assert_eq!(hex::encode(&row[..row.len() - 4]), "0100000000ac0200");
+        assert_eq!(hex::encode(&row[..row.len() - 4]), "0100000000ac020000");
         assert_eq!((shard_of(&key), decode_total(&key, &row)), (Some(shard), Some((bucket, total))));
         let segments = [(Segment { shard, index: 9 }, sum)].into();
         let change = SummaryChange { segments, totals: [((bucket, shard), total)].into() };
         let row = encode_change(&change);
         let mut read = SummaryChange::default();
-        let expected = format!("01820209ac02050000000000000001{}0182020100000000ac0200", "07".repeat(32));
+        let expected = format!("01820209ac02050000000000000001{}0182020100000000ac020000", "07".repeat(32));
         assert_eq!(hex::encode(&row), expected);
         assert_eq!((decode_change(&row, &mut read), read), (Some(()), change));
     }

@@ -62,7 +62,12 @@ impl DiskReserve {
 
     /// Whether the disk has this much free space in addition to the reserve.
     pub(super) fn has_left(&self, bytes: u64) -> bool {
-        bytes == 0 || self.disk().is_some_and(|disk| available(&disk) >= bytes)
+        bytes == 0 || self.left() >= bytes
+    }
+
+    /// The free space of the disk in addition to the reserve.
+    pub(super) fn left(&self) -> u64 {
+        self.disk().map_or(0, |disk| available(&disk))
     }
 
     /// Whether the free space is much larger than the reserve.

@@ -289,6 +289,13 @@ impl Tree for LmdbTree {
         used.saturating_add(margin) > pages.map_bytes || !self.reserve.is_ample()
     }
 
+    fn free_bytes(&self) -> u64 {
+        let pages = PageUse::of(&self.env);
+        let used = self.env.read_txn().ok().and_then(|txn| pages.used_bytes(&self.tables, &txn).ok());
+        let size = pages.map_bytes.min(pages.file_bytes.saturating_add(self.reserve.left()));
+        used.map_or(0, |used| (size - map_reserve_bytes(size)).saturating_sub(used))
+    }
+
     fn release_space(&self) {
         // Only the holder of the write transaction may set the file's length.
         let Ok(_txn) = self.env.write_txn() else { return };

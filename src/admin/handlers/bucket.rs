@@ -7,6 +7,7 @@ use crate::model::{
     GetBucketInfoResponse, ListBucketsResponseItem, UpdateBucketRequestBody,
 };
 use crate::{Admin, BucketUsage, StoredData, search};
+use futures_util::future::join;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use troupe_audit::Initiator;
 use troupe_base::ids::BucketId;
 use troupe_base::job;
 use troupe_control::{Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp};
+use troupe_replication::transact::outcomes::OutcomePool;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
@@ -107,7 +109,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         .transpose()?;
     call.change(admin, Command::CreateBucket { id, global_alias, local_alias }).await?;
     // The new bucket is empty, so no replica is queried, and the call succeeds even if some are down.
-    info_with(admin, id, BucketUsage::default())
+    info_with(admin, id, BucketUsage::default(), 0)
 }
 
 /// Quotas come last, because any quotas are valid: an invalid request changes nothing.
@@ -171,10 +173,12 @@ pub(super) fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'
 
 /// The description of a bucket, which is also the response to every change of it.
 pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
-    info_with(admin, id, admin.data.usage(id).await?)
+    let (usage, outcome_bytes) =
+        join(admin.data.usage(id), admin.data.outcome_bytes(OutcomePool::Bucket(id))).await;
+    info_with(admin, id, usage?, outcome_bytes)
 }
 
-fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage) -> AdminResult {
+fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage, outcome_bytes: u64) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let bucket = snapshot.bucket(id).ok_or_else(|| AdminError::NoBucketFound(id.to_string()))?;
     json(&GetBucketInfoResponse {
@@ -194,6 +198,8 @@ fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage) -> AdminResult {
         partitions: usage.partitions,
         stored_items: usage.stored_items,
         stored_bytes: usage.stored_bytes,
+        tombstone_bytes: usage.tombstone_bytes,
+        outcome_bytes,
         cors_rules: bucket.cors_rules.iter().cloned().map(Into::into).collect(),
     })
 }

@@ -9,15 +9,18 @@ use crate::model::{
     KeyInfoBucketResponse, KeyPerm, ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
 };
 use crate::{Admin, search};
+use futures_util::future::join;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use tokio::time::timeout;
+use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_control::{
     AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions, Revocation,
     SecretKey,
 };
+use troupe_replication::transact::outcomes::OutcomePool;
 
 const NAME_DEFAULT: &str = "Unnamed key";
 const NAME_IMPORTED: &str = "Imported key";
@@ -74,11 +77,14 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         _ => return Err(AdminError::OneOf("`id` and `search`")),
     };
     call.audit.note("id", key.id.to_string());
-    let stored_bytes = match key.limits.stored_bytes {
-        Some(_) => timeout(KEY_COUNT_TIMEOUT, admin.data.stored_bytes_of_key(key)).await.ok(),
-        None => None,
+    let count = async || {
+        let pool = OutcomePool::Key(Account::of_key(key.id.fingerprint()));
+        let briefly = async |count| timeout(KEY_COUNT_TIMEOUT, count).await.ok();
+        join(briefly(admin.data.stored_bytes_of_key(key)), briefly(admin.data.outcome_bytes(pool))).await
     };
-    json(&GetKeyInfoResponse { stored_bytes, ..info(&snapshot, key, secret, call.now) })
+    let (stored_bytes, outcome_bytes) =
+        if key.limits.stored_bytes.is_some() { count().await } else { (None, None) };
+    json(&GetKeyInfoResponse { stored_bytes, outcome_bytes, ..info(&snapshot, key, secret, call.now) })
 }
 
 async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -202,6 +208,7 @@ fn info(
         buckets: ids.into_iter().filter_map(|id| snapshot.bucket(id)).map(bucket).collect(),
         limits: (key.limits != Limits::default()).then(|| key.limits.into()),
         stored_bytes: None,
+        outcome_bytes: None,
         revocations: revocations(key),
         all_revoked_up_to: key.revocations.all_up_to_ms().map(rfc3339),
     }

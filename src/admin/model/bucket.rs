@@ -48,16 +48,21 @@ pub struct BucketUsage {
     pub values: u64,
     /// Their total length.
     pub bytes: u64,
-    /// The count that `maxObjects` limits: items, including deleted ones until their tombstones are collected.
+    /// Items, including deleted ones until their tombstones are collected.
     #[serde(default, rename = "storedItems")]
     pub stored_items: u64,
-    /// The size that `maxSize` limits: the keys, values and overhead of those items.
+    /// The size that `maxSize` limits: the keys, values and overhead of the entries.
     #[serde(default, rename = "storedBytes")]
     pub stored_bytes: u64,
+    /// The keys and overhead of the deleted items.
+    #[serde(default, rename = "tombstoneBytes")]
+    pub tombstone_bytes: u64,
 }
 
 impl From<BucketTotal> for BucketUsage {
-    fn from(BucketTotal { partitions, counters, stored_items, stored_bytes }: BucketTotal) -> BucketUsage {
+    fn from(
+        BucketTotal { partitions, counters, stored_items, stored_bytes, tombstone_bytes }: BucketTotal,
+    ) -> BucketUsage {
         BucketUsage {
             partitions,
             entries: counters.entries,
@@ -66,6 +71,7 @@ impl From<BucketTotal> for BucketUsage {
             bytes: counters.bytes,
             stored_items,
             stored_bytes,
+            tombstone_bytes,
         }
     }
 }
@@ -114,12 +120,18 @@ pub struct GetBucketInfoResponse {
     /// Troupe extension: partitions that hold at least one such item.
     #[serde(default)]
     pub partitions: u64,
-    /// The items that count towards `maxObjects`.
+    /// Items, including deleted ones until their tombstones are collected.
     #[serde(default)]
     pub stored_items: u64,
     /// The bytes that count towards `maxSize`.
     #[serde(default)]
     pub stored_bytes: u64,
+    /// The keys and overhead of the deleted items.
+    #[serde(default)]
+    pub tombstone_bytes: u64,
+    /// The bytes of the stored outcomes of requests with an id.
+    #[serde(default)]
+    pub outcome_bytes: u64,
     /// The CORS rules.
     #[serde(default)]
     pub cors_rules: Vec<ApiCorsRule>,
@@ -163,7 +175,7 @@ pub struct ApiBucketQuotas {
     /// Bytes of keys, values and overhead.
     #[serde(default)]
     pub max_size: Option<u64>,
-    /// Items, including deleted ones until their tombstones are collected.
+    /// Items that have a value.
     #[serde(default)]
     pub max_objects: Option<u64>,
 }

@@ -51,11 +51,15 @@ pub struct GetKeyInfoResponse {
     /// limit. Absent while a slow count is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
+    /// Troupe extension: the bytes of the stored outcomes of its requests with an id, and of its users'. It is present
+    /// under the same conditions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome_bytes: Option<u64>,
     /// Troupe extension: the revocations of its temporary credentials, the newest first. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revocations: Vec<ApiRevocation>,
     /// Troupe extension: all temporary credentials that were issued up to this time are revoked, in RFC 3339. Absent
-    /// until the key has more revocations than are kept apart.
+    /// until the key has more revocations than are kept apart or archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all_revoked_up_to: Option<String>,
 }

@@ -33,7 +33,15 @@ async fn a_bucket_is_created_listed_described_and_deleted() {
     check_fields(
         &made,
         &BUCKET_FIELDS,
-        &["websiteConfig", "partitions", "storedItems", "storedBytes", "corsRules"],
+        &[
+            "websiteConfig",
+            "partitions",
+            "storedItems",
+            "storedBytes",
+            "tombstoneBytes",
+            "outcomeBytes",
+            "corsRules",
+        ],
     );
     let id = made["id"].as_str().unwrap();
     assert_eq!(id.len(), 64);
@@ -72,6 +80,7 @@ async fn a_bucket_that_holds_items_is_not_deleted() {
         bytes: 30,
         stored_items: 4,
         stored_bytes: 310,
+        tombstone_bytes: 140,
     });
     let info = api.get("/v2/GetBucketInfo?globalAlias=photos").await;
     assert_eq!((&info["objects"], &info["bytes"], &info["partitions"]), (&json!(2), &json!(30), &json!(1)));
@@ -225,6 +234,7 @@ async fn k2v_specific_calls_have_their_own_path_prefix() {
         bytes: 30,
         stored_items: 4,
         stored_bytes: 310,
+        tombstone_bytes: 140,
     };
     api.fill_buckets(usage);
     let totals = api.get(&format!("/troupe/v1/GetBucketTotals?id={id}")).await;

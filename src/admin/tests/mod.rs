@@ -79,6 +79,13 @@ impl StoredData for FixedNode {
         Box::pin(async { Ok(ListLargestPartitionsResponse::default()) })
     }
 
+    fn outcome_bytes(
+        &self,
+        _: troupe_replication::transact::outcomes::OutcomePool,
+    ) -> LocalBoxFuture<'_, u64> {
+        Box::pin(async { 0 })
+    }
+
     fn stored_bytes_of_key(&self, _: &troupe_control::AccessKey) -> LocalBoxFuture<'_, u64> {
         Box::pin(async { 0 })
     }

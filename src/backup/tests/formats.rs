@@ -78,11 +78,14 @@ fn what_is_stored_has_fixed_bytes() {
             aliases: [].into(),
             up_to_ms: 8,
             displaced_ms: None,
+            archived_ms: None,
+            is_archived: false,
+            serial: 0,
         }],
     }];
     let golden = format!(
         "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 00 01016b016e010173000101 \
-         00000106 0100{bucket}000800"
+         00000106 0100{bucket}000800000000"
     );
     assert_eq!(hex::encode(encode(&Catalog { buckets, keys })), golden.replace(' ', ""));
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// fits two InsertBatch calls of the largest size. At the limit: 503, not applied.
 pub(crate) const REQUESTS_BYTES_MAX: usize = 512 << 20;
 
-/// The part of [`REQUESTS_BYTES_MAX`] for unauthenticated clients: incomplete heads, and bodies that must arrive before
+/// The part of [`REQUESTS_BYTES_MAX`] for unauthenticated clients: bodies that must arrive before
 /// their signature can be verified. Sending those needs a key id but no secret. At the limit: 503, not applied.
 pub(crate) const ANONYMOUS_BYTES_MAX: usize = 128 << 20;
 

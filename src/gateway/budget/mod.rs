@@ -39,7 +39,7 @@ pub fn memory_warning(limit_bytes: u64) -> Option<String> {
 /// The budgets of a node. Clones refer to the same budgets.
 #[derive(Debug, Clone)]
 pub(crate) struct Budgets {
-    /// For request heads, bodies and data derived from them.
+    /// For request bodies and data derived from them.
     pub(crate) requests: Arc<Budget>,
     /// For responses, until the client has received their last byte.
     pub(crate) answers: Arc<Budget>,
@@ -123,11 +123,6 @@ impl Budget {
     fn of(ledger: Ledger, anonymous_max: usize) -> Arc<Budget> {
         let state = Mutex::new(BudgetState { ledger, entries: BTreeMap::new(), entries_made: 0 });
         Arc::new(Budget { anonymous_max, state, waiters: Arc::default(), released: Notify::new() })
-    }
-
-    /// An empty share for a client that is not authenticated yet.
-    pub fn anonymous_share(self: &Arc<Budget>) -> Share {
-        self.empty_share(Payer::STRANGER)
     }
 
     /// An empty share that can grow. Creating it takes no lock.
@@ -301,11 +296,6 @@ impl Share {
         let is_held =
             amount <= self.amount || Arc::clone(&self.budget).grow(self, amount, Urgency::Immediate);
         if is_held { Ok(()) } else { Err(BudgetExhausted) }
-    }
-
-    /// Releases everything above `amount`.
-    pub(crate) fn shrink_to(&mut self, amount: usize) {
-        self.resize(amount.min(self.amount));
     }
 
     /// Replaces the estimate with the real size, which may overdraw the budget. If the caller must wait before it knows

@@ -14,8 +14,6 @@ async fn a_share_is_released_on_drop() {
     share.grow_to(300).unwrap();
     assert_eq!(budget.taken(), 400);
     assert_eq!(share.grow_to(501), Err(BudgetExhausted));
-    share.shrink_to(100);
-    assert_eq!(budget.taken(), 100);
     drop(share);
     assert_eq!(budget.taken(), 0);
 }

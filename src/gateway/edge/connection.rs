@@ -1,8 +1,6 @@
 //! The phase of a connection, and the deadline of each phase.
 
-use super::limits::{HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX, LEFTOVER_TIMEOUT};
-use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{BudgetExhausted, Share};
+use super::limits::{HEAD_BYTES_MAX, HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX, LEFTOVER_TIMEOUT};
 use std::time::{Duration, Instant};
 
 /// What the client is expected to do next.
@@ -30,8 +28,15 @@ pub(super) enum CloseReason {
     Idle,
     /// An unread body does not end.
     Leftover,
-    /// The memory for unfinished heads is used up.
-    BudgetExhausted,
+}
+
+/// How much of its next head a client has sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HeadProgress {
+    Nothing,
+    Part,
+    /// All of it, and it waits for the server to read it.
+    Whole,
 }
 
 /// The state of one connection. This is a core: it does no I/O.
@@ -45,8 +50,7 @@ pub(super) struct ConnectionCore {
     ahead_bytes: usize,
     /// The number of open HTTP/2 streams; `None` for HTTP/1.1.
     streams: Option<usize>,
-    /// Accounts for the bytes of a head until its response is sent.
-    head_share: Share,
+    head: HeadProgress,
     is_body_read: bool,
     /// Whether the client may send a request after the current one.
     keeps_alive: bool,
@@ -57,14 +61,14 @@ pub(super) struct ConnectionCore {
 
 impl ConnectionCore {
     /// A new connection starts under the deadline for a head, because connecting costs a client nothing.
-    pub(super) fn new(now: Instant, head_share: Share) -> ConnectionCore {
+    pub(super) fn new(now: Instant, head: HeadProgress) -> ConnectionCore {
         ConnectionCore {
             phase: ConnectionPhase::Head,
             since: now,
             non_body_bytes: 0,
             ahead_bytes: 0,
             streams: None,
-            head_share,
+            head,
             is_body_read: true,
             keeps_alive: true,
             is_in_handshake: false,
@@ -108,22 +112,26 @@ impl ConnectionCore {
             ConnectionPhase::Head | ConnectionPhase::Leftover => {}
         }
         self.non_body_bytes += bytes;
-        match self.phase {
-            ConnectionPhase::Head if self.non_body_bytes > UNCOUNTED_BYTES_MAX => {
-                if self.head_share.grow_to(self.non_body_bytes) == Err(BudgetExhausted) {
-                    self.cut(CloseReason::BudgetExhausted);
-                }
-            }
-            ConnectionPhase::Leftover if self.non_body_bytes > LEFTOVER_BYTES_MAX => {
-                self.cut(CloseReason::Leftover);
-            }
-            ConnectionPhase::Idle
-            | ConnectionPhase::Head
-            | ConnectionPhase::Body
-            | ConnectionPhase::Answer
-            | ConnectionPhase::Leftover
-            | ConnectionPhase::Streams => {}
+        self.head = self.head.max(HeadProgress::Part);
+        if self.phase == ConnectionPhase::Leftover && self.non_body_bytes > LEFTOVER_BYTES_MAX {
+            self.cut(CloseReason::Leftover);
         }
+    }
+
+    pub(super) fn head(&self) -> HeadProgress {
+        self.head
+    }
+
+    /// How many more bytes the parser may get before it has found the end of a head.
+    pub(super) fn head_room(&self) -> usize {
+        let is_head = self.phase == ConnectionPhase::Head;
+        HEAD_BYTES_MAX.saturating_sub(if is_head { self.non_body_bytes } else { 0 })
+    }
+
+    /// Records that a head was too long. What follows is discarded like an unread body.
+    pub(super) fn refuse_head(&mut self, now: Instant) {
+        self.keeps_alive = false;
+        self.enter(ConnectionPhase::Leftover, now);
     }
 
     pub(super) fn is_multiplexed(&self) -> bool {
@@ -197,7 +205,6 @@ impl ConnectionCore {
             (true, 1..) => ConnectionPhase::Head,
             (true, 0) => ConnectionPhase::Idle,
         };
-        self.head_share.shrink_to(0);
         self.enter(next, now);
         waits
     }
@@ -235,6 +242,7 @@ impl ConnectionCore {
         self.since = now;
         self.is_in_handshake = false;
         self.non_body_bytes = 0;
+        self.head = HeadProgress::Nothing;
     }
 }
 

@@ -6,6 +6,15 @@ use std::time::Duration;
 /// that: 408, and the connection is closed.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Bytes of an HTTP/1.1 head: twice what the longest keys and tokens need. At the limit: 431, and the connection is closed.
+pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
+
+/// Bytes that are passed to the HTTP/1.1 parser at a time. A connection keeps a buffer of up to twice that until it is closed.
+pub(super) const PARSED_AT_ONCE_BYTES_MAX: usize = 31 << 10;
+
+/// Bytes of a new connection in which the end of a head is looked for: more than a health probe has.
+pub(super) const PEEK_BYTES: usize = 1024;
+
 /// Idle connections are closed after this time.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(75);
 

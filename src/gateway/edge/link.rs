@@ -1,7 +1,7 @@
 //! One connection, shared between its stream, its requests and the registry.
 
 use super::capacity::{Capacity, PROBES, Purpose, ShareUsedUp, Slot};
-use super::connection::{CloseReason, ConnectionCore};
+use super::connection::{CloseReason, ConnectionCore, HeadProgress};
 use super::limits::{
     ANSWER_BYTES_PER_S_MIN, ANSWER_CREDIT_BYTES_MAX, ANSWER_GRACE_S, PROGRESS_BYTES_PER_S_MIN,
     REVOKED_SWEEPS_MAX, STALLED_AFTER, SWEEP_INTERVAL,
@@ -340,7 +340,7 @@ impl LinkInner {
                 (request.claim.is_none() || lag >= STALLED_AFTER).then_some((request.account(), lag))?
             }
         };
-        let holder = account.map_or(Holder::Stranger(source), Holder::Account);
+        let holder = account.map_or(Holder::Stranger(source, self.connection.head()), Holder::Account);
         Some(Candidate { holder, lag, is_in_handshake: self.connection.is_in_handshake() })
     }
 }
@@ -407,7 +407,8 @@ impl AnswerPace {
 // 3. The remaining unauthenticated slots. A client is unauthenticated until its first request is verified.
 //
 // In each step, the holder with the most candidates loses first, within a key the account with the most, and it loses
-// the slot that lags most.
+// the slot that lags most. The connections of an address are grouped like accounts, by how much of a head they have sent. So
+// a flood of one kind spares a probe from the same address.
 
 /// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can use every address.
 /// The default stands for a Unix socket.
@@ -425,7 +426,7 @@ impl ClientNetwork {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
-    Stranger(ClientNetwork),
+    Stranger(ClientNetwork, HeadProgress),
     Account(Account),
 }
 
@@ -470,13 +471,16 @@ fn rank<T: Ord + Copy>(slots: impl IntoIterator<Item = T>, holder: impl Fn(&T) -
 
 impl Holder {
     fn key(self) -> Holder {
-        if let Holder::Account(account) = self { Holder::Account(account.key()) } else { self }
+        match self {
+            Holder::Account(account) => Holder::Account(account.key()),
+            Holder::Stranger(source, _) => Holder::Stranger(source, HeadProgress::Nothing),
+        }
     }
 }
 
 impl Candidate {
     fn is_unauthenticated(&self) -> bool {
-        matches!(self.holder, Holder::Stranger(_))
+        matches!(self.holder, Holder::Stranger(..))
     }
 }
 
@@ -524,7 +528,7 @@ mod tests {
     }
 
     fn unauthenticated(ip: &str, lag_s: u64) -> Candidate {
-        let holder = Holder::Stranger(ClientNetwork::of(ip.parse().unwrap()));
+        let holder = Holder::Stranger(ClientNetwork::of(ip.parse().unwrap()), HeadProgress::Nothing);
         Candidate { holder, lag: Duration::from_secs(lag_s), is_in_handshake: false }
     }
 

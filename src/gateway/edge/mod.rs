@@ -37,6 +37,7 @@ pub use capacity::{
     Capacity, ConnectionLimits, PROBES, Purpose, ShareUsedUp, TooFewDescriptors, check as check_descriptors,
 };
 pub(crate) use claim::RequestHandle;
+pub use connection::HeadProgress;
 pub use link::ClientNetwork;
 pub(crate) use link::Credential;
 pub use registry::Registry;

@@ -2,15 +2,15 @@
 
 use super::bound_socket::BoundSocket;
 use super::capacity::Capacity;
+use super::connection::HeadProgress;
 use super::handshakes::Handshakes;
 use super::http2::{self, WorkerServices};
-use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
+use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT, PEEK_BYTES};
 use super::link::ClientLink;
 use super::registry::Registry;
 use super::request::InProgress;
-use super::stream::Stream;
+use super::stream::{Stream, ends_of_heads};
 use super::tls::{Certificate, HTTP2};
-use crate::budget::Budget;
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
 use actix_http::header::{HeaderMap, HeaderName, HeaderValue};
@@ -56,8 +56,6 @@ pub struct Listener {
     pub capacity: Arc<Capacity>,
     /// Tells whether the credentials of requests are still valid. `None` if its requests name none.
     pub control: Option<Control>,
-    /// Accounts for the memory of long heads.
-    pub requests: Arc<Budget>,
     /// Receives the heartbeats of its threads.
     pub beats: Beats,
 }
@@ -78,8 +76,7 @@ where
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
     Factory::InitError: std::fmt::Debug,
 {
-    let Listener { name, bound, certificate, workers, drain_s, capacity, control, requests, beats } =
-        listener;
+    let Listener { name, bound, certificate, workers, drain_s, capacity, control, beats } = listener;
     let mut server = ServerBuilder::new()
         .shutdown_timeout(drain_s)
         // The registry enforces the limit: when full, it sheds connections instead of waiting.
@@ -93,7 +90,7 @@ where
         context.enter(|| check_expect(request)).map_err(|refusal| named(&context, refusal))
     };
     let stopping = server.graceful_shutdown_signal();
-    let admission = Admission { registry: Registry::start(capacity, control), requests, beats };
+    let admission = Admission { registry: Registry::start(capacity, control), beats };
     match bound {
         BoundSocket::Tcp(listeners) => {
             let handshakes =
@@ -123,7 +120,7 @@ where
         }
         BoundSocket::Unix(listener) => {
             server = server.listen_uds(name, listener, move || {
-                let local = |_: &UnixStream| None;
+                let local = |_: &UnixStream| (None, HeadProgress::Nothing);
                 admission.clone().service(local).map(plain(stopping.clone())).and_then(http(
                     app(),
                     check_expect.clone(),
@@ -139,15 +136,14 @@ where
 #[derive(Clone)]
 struct Admission {
     registry: Arc<Registry>,
-    requests: Arc<Budget>,
     beats: Beats,
 }
 
 impl Admission {
-    /// Admits each socket to the registry. `prepare` sets the socket up and returns its source address.
+    /// Admits each socket to the registry. `prepare` sets the socket up and returns its source address and what has arrived.
     fn service<Io>(
         self,
-        prepare: fn(&Io) -> Option<IpAddr>,
+        prepare: fn(&Io) -> (Option<IpAddr>, HeadProgress),
     ) -> impl ServiceFactory<
         Io,
         Config = (),
@@ -156,10 +152,11 @@ impl Admission {
         InitError = (),
     > {
         fn_factory(move || {
-            let Admission { registry, requests, beats } = self.clone();
+            let Admission { registry, beats } = self.clone();
             beats.watch_this_thread(HTTP_WORKER);
             ready(Ok(fn_service(move |io: Io| {
-                let link = registry.admit(Instant::now(), prepare(&io), requests.anonymous_share());
+                let (address, head) = prepare(&io);
+                let link = registry.admit(Instant::now(), address, head);
                 ready(match link {
                     Some(link) => Ok((io, link)),
                     None => Err(DispatchError::Io(io::ErrorKind::ResourceBusy.into())),
@@ -322,9 +319,23 @@ fn expect(
     }
 }
 
-fn prepare(stream: &TcpStream) -> Option<IpAddr> {
+fn prepare(stream: &TcpStream) -> (Option<IpAddr>, HeadProgress) {
     set_dead_client_timeouts(stream);
-    stream.peer_addr().ok().map(|addr| addr.ip().to_canonical())
+    (stream.peer_addr().ok().map(|addr| addr.ip().to_canonical()), peek(stream))
+}
+
+/// A busy worker admits hundreds of connections before it reads one, so the registry cannot wait for that.
+fn peek(stream: &TcpStream) -> HeadProgress {
+    let mut bytes = [0; PEEK_BYTES];
+    // Tokio's own socket is not ready before the worker has polled for events.
+    match SockRef::from(stream)
+        .try_clone()
+        .and_then(|socket| std::net::TcpStream::from(socket).peek(&mut bytes))
+    {
+        Ok(0) | Err(_) => HeadProgress::Nothing,
+        Ok(length) if ends_of_heads(&bytes[..length]).next().is_some() => HeadProgress::Whole,
+        Ok(_) => HeadProgress::Part,
+    }
 }
 
 /// Makes the kernel close a connection whose client has vanished or reads nothing for too long. Either would hold

@@ -1,14 +1,14 @@
 //! A socket wrapper that enforces the deadlines of its connection and limits read-ahead.
 //!
-//! Bytes that arrive while a response is in progress are buffered unparsed. Heads go to the parser a few at a time,
-//! because a parsed request is much larger than its bytes. Nothing is read from a client that does not read its
+//! Bytes that arrive while a response is in progress are buffered unparsed. The parser gets a few heads and bytes at a time,
+//! because a parsed request is much larger than its bytes, and its buffer never shrinks. Nothing is read from a client that does not read its
 //! responses, or the responses to its further requests would pile up.
 //!
 //! A stopping server closes idle connections, and a request may be on its way. Its client would never learn that it had no
 //! effect, so the last bytes of such a connection are a 408 (RFC 9110, section 15.5.9).
 
 use super::connection::{CloseReason, ConnectionCore};
-use super::limits::{AHEAD_BYTES_MAX, HEADS_AT_ONCE_MAX};
+use super::limits::{AHEAD_BYTES_MAX, HEADS_AT_ONCE_MAX, PARSED_AT_ONCE_BYTES_MAX};
 use super::link::ClientLink;
 use actix_server::GracefulShutdownSignal;
 use bytes::BytesMut;
@@ -20,7 +20,7 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -38,6 +38,10 @@ pub struct Stream<Io> {
     ahead: BytesMut,
     /// Heads passed to the parser since the last pause in which it could process them.
     heads: usize,
+    /// Bytes passed since then.
+    passed: usize,
+    /// Whether a head was too long. The parser gets nothing more.
+    is_refused: bool,
     /// Bytes of the last write. They are reported with the next one, which takes the lock anyway.
     written: usize,
 }
@@ -45,6 +49,9 @@ pub struct Stream<Io> {
 /// The response to a request that the server no longer waits for.
 pub(super) const NOT_READ_ANSWER: &[u8] =
     b"HTTP/1.1 408 Request Timeout\r\ncontent-length: 0\r\nconnection: close\r\nx-troupe-applied: no\r\n\r\n";
+
+const LONG_HEAD_ANSWER: &[u8] =
+    b"HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
 /// Bytes that are read ahead at a time.
 const AHEAD_STEP_BYTES: usize = 4 << 10;
@@ -54,7 +61,18 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     pub fn new(io: Io, link: Arc<ClientLink>, stopping: GracefulShutdownSignal) -> Stream<Io> {
         let is_write_pending = Rc::default();
         let ahead = BytesMut::new();
-        Stream { io, link, stopping, is_write_pending, is_read_paused: false, ahead, heads: 0, written: 0 }
+        Stream {
+            io,
+            link,
+            stopping,
+            is_write_pending,
+            is_read_paused: false,
+            ahead,
+            heads: 0,
+            passed: 0,
+            is_refused: false,
+            written: 0,
+        }
     }
 
     pub(super) fn link(&self) -> &Arc<ClientLink> {
@@ -100,14 +118,40 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         self.wait(context)
     }
 
-    /// Returns the bytes read ahead, or else reads from the socket.
-    fn take(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.ahead.is_empty() {
+    /// Returns at most `bytes_max` of the bytes read ahead, or else of the socket.
+    fn take(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+        bytes_max: usize,
+    ) -> Poll<io::Result<()>> {
+        if !self.ahead.is_empty() {
+            let length = self.ahead.len().min(buffer.remaining()).min(bytes_max);
+            buffer.put_slice(&self.ahead.split_to(length));
+        } else if buffer.remaining() <= bytes_max {
             return Pin::new(&mut self.io).poll_read(context, buffer);
+        } else {
+            let mut part = ReadBuf::new(buffer.initialize_unfilled_to(bytes_max));
+            ready!(Pin::new(&mut self.io).poll_read(context, &mut part))?;
+            let length = part.filled().len();
+            buffer.advance(length);
         }
-        let length = self.ahead.len().min(buffer.remaining());
-        buffer.put_slice(&self.ahead.split_to(length));
         Poll::Ready(Ok(()))
+    }
+
+    /// Lets the parser process what it has got.
+    fn pause<T>(&mut self, context: &Context<'_>) -> Poll<T> {
+        self.heads = 0;
+        self.passed = 0;
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    fn refuse_head(&mut self, context: &mut Context<'_>) {
+        self.is_refused = true;
+        self.link.with(|connection| connection.refuse_head(Instant::now()));
+        // Best effort: the connection closes either way.
+        let _ = Pin::new(&mut self.io).poll_write(context, LONG_HEAD_ANSWER);
     }
 
     /// Moves the bytes after the last head that may be parsed now back into the read-ahead buffer.
@@ -128,7 +172,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
 }
 
 /// The offsets at which a head may end: after each empty line. An empty line in a body costs only a pause.
-fn ends_of_heads(bytes: &[u8]) -> impl Iterator<Item = usize> {
+pub(super) fn ends_of_heads(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let is_empty_line = |end: &usize| {
         let line = bytes[..*end].strip_suffix(b"\r").unwrap_or(&bytes[..*end]);
         line.ends_with(b"\n")
@@ -143,8 +187,13 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let stream = self.get_mut();
-        let (cut, is_ahead, is_multiplexed) = stream.link.with(|connection| {
-            (connection.close_reason(), connection.is_ahead(), connection.is_multiplexed())
+        let (cut, is_ahead, is_multiplexed, head_room) = stream.link.with(|connection| {
+            (
+                connection.close_reason(),
+                connection.is_ahead(),
+                connection.is_multiplexed(),
+                connection.head_room(),
+            )
         });
         stream.end_if(cut, context)?;
         if stream.is_write_pending.get() {
@@ -154,19 +203,24 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
         if is_ahead {
             return stream.read_ahead(context);
         }
-        if stream.heads >= HEADS_AT_ONCE_MAX {
-            stream.heads = 0;
-            context.waker().wake_by_ref();
-            return Poll::Pending;
+        if head_room == 0 && stream.passed == 0 {
+            stream.refuse_head(context);
+        }
+        let bytes_max =
+            if is_multiplexed { usize::MAX } else { head_room.min(PARSED_AT_ONCE_BYTES_MAX - stream.passed) };
+        if stream.heads >= HEADS_AT_ONCE_MAX || bytes_max == 0 {
+            return stream.pause(context);
         }
         let filled = buffer.filled().len();
-        let read = stream.take(context, buffer);
+        let read = stream.take(context, buffer, bytes_max);
         if read.is_pending() {
             stream.heads = 0;
+            stream.passed = 0;
             return stream.wait(context);
         }
         if !is_multiplexed {
             stream.keep_what_follows(filled, buffer);
+            stream.passed += buffer.filled().len() - filled;
         }
         let bytes = buffer.filled().len() - filled;
         if bytes > 0 {
@@ -175,6 +229,10 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
                 connection.keep(ahead_bytes);
                 connection.read(bytes, Instant::now);
             });
+            if stream.is_refused {
+                buffer.set_filled(filled);
+                return stream.pause(context);
+            }
         }
         read
     }

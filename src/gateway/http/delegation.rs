@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::BucketId;
-use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
-use troupe_control::{AccessKey, ControlSnapshot, Limits};
+use troupe_base::limits::{PARTITION_KEY_BYTES_MAX, REVOCATION_ARCHIVE_MS};
+use troupe_control::{AccessKey, ControlSnapshot, Limits, Revocations};
 
 /// What temporary credentials may do at most. An unknown field is refused, because it may be meant as a restriction.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +70,11 @@ pub enum PolicyError {
     Scope,
     #[error("\"issued\" in the session token is far ahead of the node's clock: it counts Unix milliseconds")]
     IssuedAhead,
+    #[error(
+        "\"storedBytes\" would reveal how much the prefix holds, which the access key may not read: let the key read it, or \
+         limit the key instead"
+    )]
+    UnreadableQuota,
 }
 
 impl Policy {
@@ -116,10 +121,26 @@ impl Policy {
         self.issued > Some(now.0 + ISSUED_AHEAD_MS_MAX)
     }
 
-    pub(crate) fn is_revoked(&self, control: &ControlSnapshot, key: &AccessKey) -> bool {
+    /// Credentials without a time count as the oldest.
+    pub(crate) fn issued_ms(&self) -> u64 {
+        self.issued.unwrap_or(0)
+    }
+
+    /// Whether `revocations` of its key cover it, or one that the key's archive may have forgotten.
+    pub(crate) fn is_revoked(
+        &self,
+        control: &ControlSnapshot,
+        key: &AccessKey,
+        revocations: &Revocations,
+        now: WallMs,
+    ) -> bool {
+        let issued_ms = self.issued_ms();
         let bucket = || self.bucket_id(control, key);
-        !key.revocations.as_slice().is_empty()
-            && key.revocations.covers(&self.bucket, bucket(), self.prefix(), self.issued.unwrap_or(0))
+        let is_forgotten =
+            revocations.needs_archive(issued_ms) && now.0.saturating_sub(issued_ms) >= REVOCATION_ARCHIVE_MS;
+        is_forgotten
+            || (!revocations.as_slice().is_empty()
+                && revocations.covers(&self.bucket, bucket(), self.prefix(), issued_ms))
     }
 
     pub(crate) fn is_expired(&self, now: WallMs) -> bool {

@@ -59,14 +59,9 @@ pub enum ApiError {
     /// The control plane did not confirm a revocation.
     #[error("the cluster did not confirm the revocation, which may or may not take effect: send it again")]
     RevocationUnknown,
-    /// Further revocations would soon end the credentials of other users.
-    #[error(
-        "the access key has revoked too many prefixes in the last hour: nothing was revoked, try again in {wait_s} s"
-    )]
-    TooManyRevocations {
-        /// For `Retry-After`.
-        wait_s: u64,
-    },
+    /// One of the revocations since the request arrived may cover it, and only the key's archive has that now.
+    #[error("the access key has revoked thousands of prefixes during this request: send it again")]
+    RevocationsMissed,
     /// A rate of the key or of its user is used up.
     #[error(transparent)]
     SlowDown(#[from] RateExceeded),
@@ -277,7 +272,7 @@ impl ApiError {
             E::Policy(_) => (StatusCode::BAD_REQUEST, "InvalidToken"),
             E::ExpiredToken => (StatusCode::FORBIDDEN, "ExpiredToken"),
             E::RevokedToken => (StatusCode::FORBIDDEN, "RevokedToken"),
-            E::SlowDown(_) | E::TooManyRevocations { .. } => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
+            E::SlowDown(_) => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::NoSuchKey(_) => (StatusCode::NOT_FOUND, "NoSuchKey"),
             E::PreconditionFailed(_) | E::BatchPreconditionFailed { .. } => PRECONDITION_FAILED,
@@ -339,6 +334,7 @@ impl ApiError {
             | E::PartlyWritten
             | E::BatchCutOff
             | E::RevocationUnknown
+            | E::RevocationsMissed
             | E::PartlyDeleted => UNAVAILABLE,
         }
     }
@@ -360,6 +356,7 @@ impl ApiError {
                 self,
                 E::Read(_)
                     | E::CutOff
+                    | E::RevocationsMissed
                     | E::BodiesBusy
                     | E::UnprovenBodiesBusy
                     | E::ShareUsedUp
@@ -419,9 +416,6 @@ impl ApiError {
         }
         if let ApiError::SlowDown(exceeded) = self {
             response.insert_header((RETRY_AFTER, exceeded.retry_after_s()));
-        }
-        if let ApiError::TooManyRevocations { wait_s } = self {
-            response.insert_header((RETRY_AFTER, *wait_s));
         }
         if matches!(self, ApiError::Write(WriteError::TooManyOutcomes)) {
             response.insert_header((RETRY_AFTER, OUTCOME_PURGE_INTERVAL_S));

@@ -216,6 +216,11 @@ impl Gateway {
         };
         let requester =
             &*trail.requester.insert(identify(&signed, &control)?.of_request(edge::handle(request)));
+        if requester.needs_archive(&control) {
+            drop(control);
+            Box::pin(requester.check_archive(&self.service.replicas, &self.service.control)).await?;
+            control = self.serving_snapshot()?;
+        }
         let is_body_open = signed.url_expires_s.is_some()
             && signed.payload == PayloadCheck::Unsigned
             && early_body.is_none();

@@ -31,6 +31,7 @@ use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas};
 use troupe_replication::quota::{CallerQuotas, QuotaScope};
+use troupe_replication::{Replicas, revocation_archive};
 use troupe_store::range::KeyRange;
 
 /// Who signed a request.
@@ -42,6 +43,8 @@ pub struct Requester {
     /// For a presigned URL: the first second in which it is refused, since 1970.
     url_expires_s: Option<u64>,
     account: Account,
+    /// The serial of the key's newest revocation when the request arrived.
+    revocation_serial: u64,
     /// The request on its connection, once it is admitted.
     request: Option<RequestHandle>,
 }
@@ -51,12 +54,39 @@ impl Requester {
     pub fn new(signed: &Authenticated<KeyId>, control: &ControlSnapshot) -> Result<Requester, ApiError> {
         let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
         let own = Account::of_key(signed.key.fingerprint());
+        let key = policy.as_ref().and_then(|_| control.key_by_id(signed.key));
         let account = policy.as_ref().map_or(own, |policy| {
             // By the id, because a bucket has several names. A policy that names no bucket permits nothing.
-            let bucket = control.key_by_id(signed.key).and_then(|key| policy.bucket_id(control, key));
+            let bucket = key.and_then(|key| policy.bucket_id(control, key));
             own.user(bucket.map(|id| id.0).unwrap_or_default(), policy.prefix())
         });
-        Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s, account, request: None })
+        let revocation_serial = key.map_or(0, |key| key.revocations.serial());
+        Ok(Requester {
+            key: signed.key,
+            policy,
+            url_expires_s: signed.url_expires_s,
+            account,
+            revocation_serial,
+            request: None,
+        })
+    }
+
+    /// Whether the credentials are older than a revocation that only the key's archive has.
+    pub(super) fn needs_archive(&self, control: &ControlSnapshot) -> bool {
+        let is_older = |policy: &Policy| {
+            self.live_key(control).is_ok_and(|key| key.revocations.needs_archive(policy.issued_ms()))
+        };
+        self.policy.as_deref().is_some_and(is_older)
+    }
+
+    /// Refuses credentials that the key's archive revokes. Later checks of the request rely on this one.
+    pub(super) async fn check_archive(&self, replicas: &Replicas, control: &Control) -> Result<(), ApiError> {
+        let Some(policy) = &self.policy else { return Ok(()) };
+        let archived =
+            revocation_archive::read(replicas, self.key, policy.prefix()).await?.into_iter().collect();
+        let control = control.snapshot();
+        let is_revoked = policy.is_revoked(&control, self.live_key(&control)?, &archived, cluster_now());
+        if is_revoked { Err(ApiError::RevokedToken) } else { Ok(()) }
     }
 
     /// The account that its work is charged to.
@@ -98,10 +128,17 @@ impl Requester {
         if self.url_expires_s.is_some_and(|expires_s| expires_s <= now.0 / 1000) {
             return Err(SigV4Error::Expired.into());
         }
+        let revocations = &key.revocations;
         match &self.policy {
             Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
             Some(policy) if policy.is_issued_ahead(now) => Err(PolicyError::IssuedAhead.into()),
-            Some(policy) if policy.is_revoked(control, key) => Err(ApiError::RevokedToken),
+            Some(policy) if policy.is_revoked(control, key, revocations, now) => Err(ApiError::RevokedToken),
+            Some(policy)
+                if revocations.needs_archive(policy.issued_ms())
+                    && revocations.may_have_dropped(self.revocation_serial) =>
+            {
+                Err(ApiError::RevocationsMissed)
+            }
             Some(_) | None => Ok(key),
         }
     }
@@ -121,6 +158,10 @@ impl Requester {
         let prefix = self.prefix(key, bucket.id, needed).ok_or(ApiError::Forbidden { needed })?;
         if needed == Access::Write && bucket.closed.is_some() {
             return Err(ApiError::BucketClosing);
+        }
+        let has_quota = self.policy.as_ref().is_some_and(|policy| policy.stored_bytes.is_some());
+        if needed == Access::Write && has_quota && !may_count(key, bucket.id, &prefix) {
+            return Err(PolicyError::UnreadableQuota.into());
         }
         Ok(prefix)
     }
@@ -222,6 +263,7 @@ impl Grant {
             policy: None,
             url_expires_s: None,
             account: Account::of_key([0; 12]),
+            revocation_serial: 0,
             request: None,
         };
         Grant::of(requester, Limits::default(), bucket, Access::Write, String::new(), Some(String::new()))
@@ -312,14 +354,17 @@ impl Grant {
         }
         let control = control.snapshot();
         let bucket = self.bucket();
-        let key =
-            key_max.and_then(|max| Some((QuotaScope::of_key(control.key_by_id(self.key())?), max.get())));
+        let access_key = control.key_by_id(self.key())?;
+        let key = key_max.map(|max| (QuotaScope::of_key(access_key), max.get()));
         let has_share = key.is_some() || control.bucket(bucket)?.quotas != Quotas::default();
         let user = policy.filter(|policy| has_share || policy.stored_bytes.is_some());
+        let is_counted = may_count(access_key, bucket, &self.terms.prefix);
+        let has_neighbours = is_counted && user.is_some_and(|policy| !policy.prefix().is_empty());
         let user = user.map(|policy| {
-            (QuotaScope::of_prefix(bucket, policy.prefix()), policy.stored_bytes.map(u64::from))
+            let scope = is_counted.then(|| QuotaScope::of_prefix(bucket, &self.terms.prefix));
+            (scope.unwrap_or_default(), policy.stored_bytes.map(u64::from))
         });
-        (key.is_some() || user.is_some()).then_some(CallerQuotas { bucket, key, user })
+        (key.is_some() || user.is_some()).then_some(CallerQuotas { bucket, key, user, has_neighbours })
     }
 
     /// `wait`, or less if the presigned URL or the temporary credentials expire before its end.
@@ -454,6 +499,15 @@ impl Credential for GrantTerms {
 /// The key with this id, unless it has expired.
 pub(crate) fn live_key(control: &ControlSnapshot, id: KeyId, now: WallMs) -> Option<&AccessKey> {
     control.key_by_id(id).filter(|key| !key.is_expired(now.0))
+}
+
+/// Whether a quota may depend on what a prefix holds. A key chooses its users' prefixes, so refusals would let it list
+/// partitions that it may not read.
+fn may_count(key: &AccessKey, bucket: BucketId, prefix: &str) -> bool {
+    key.grant(bucket).is_some_and(|(permissions, prefixes)| {
+        permissions.read
+            && prefixes.read.as_ref().is_none_or(|readable| prefix.starts_with(readable.as_str()))
+    })
 }
 
 /// The prefix of the keys that begin with both; `None` if no key does.

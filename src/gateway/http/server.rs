@@ -109,7 +109,8 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
             control: parts.control.clone(),
             stopping: stopping.clone(),
             answers: budgets.answers,
-            requests: Arc::clone(&budgets.requests),
+            requests: budgets.requests,
+            revocations: Arc::default(),
         },
         leaving: leaving.clone(),
         rates: Arc::new(RateLimiter::new()),
@@ -156,7 +157,6 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         drain_s: DRAIN_S,
         capacity: Arc::clone(&parts.capacity),
         control: Some(parts.control),
-        requests: budgets.requests,
         beats: parts.beats,
     };
     let server = edge::serve(listener, app, judge)?;

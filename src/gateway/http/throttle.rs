@@ -24,7 +24,7 @@ use troupe_control::{Control, ControlSnapshot};
 /// What a request with a body of `bytes` uses. A key that has used up its rates can still revoke.
 pub(super) fn usage(grant: &Grant, call: Call, bytes: Option<u64>) -> Usage {
     if call == Call::Revoke && !grant.requester().account().is_user() {
-        Usage::Revocation
+        Usage::Admitted(0)
     } else {
         Usage::Request(bytes)
     }

@@ -13,7 +13,6 @@ pub(crate) enum Measure {
     Bytes,
     /// The bytes of small bodies that passed although their account had to wait. They count as `Bytes` too.
     Reserve,
-    Revocations,
 }
 
 /// What a caller wants to use.
@@ -26,11 +25,7 @@ pub(crate) enum Usage {
     /// A whole response.
     Response(u64),
     /// A part of a response. It leaves `headroom` bytes of the burst to the account's requests.
-    Slice {
-        bytes: u64,
-        headroom: u64,
-    },
-    Revocation,
+    Slice { bytes: u64, headroom: u64 },
 }
 
 /// What an admitted usage is charged.
@@ -74,7 +69,6 @@ impl Allowance {
             Measure::Requests => (self.key.requests_per_second, self.user.requests_per_second),
             Measure::Bytes => (self.key.bytes_per_second, self.user.bytes_per_second),
             Measure::Reserve => (reserve(self.key), reserve(self.user)),
-            Measure::Revocations => (REVOCATIONS_PER_S, None),
         };
         [(self.account.key(), key), (self.account, user)]
             .into_iter()
@@ -89,7 +83,6 @@ impl Allowance {
             Usage::Admitted(bytes) | Usage::Response(bytes) | Usage::Slice { bytes, .. } => {
                 bytes > 0 && has(Measure::Bytes)
             }
-            Usage::Revocation => true,
         }
     }
 
@@ -115,7 +108,6 @@ impl RateExceeded {
         match self.measure {
             Measure::Requests => "requests",
             Measure::Bytes | Measure::Reserve => "bytes",
-            Measure::Revocations => "revocations",
         }
     }
 
@@ -153,7 +145,6 @@ impl RateCore {
             Usage::Admitted(bytes) => (None, bytes, None),
             Usage::Response(bytes) => (None, bytes, Some(0)),
             Usage::Slice { bytes, headroom } => (None, bytes, Some(headroom)),
-            Usage::Revocation => (Some(Measure::Revocations), 0, None),
         };
         let mut for_bytes = wait(Measure::Bytes, bytes, headroom);
         let mut reserved = 0;
@@ -365,9 +356,6 @@ const BURST: Duration = Duration::from_secs(1);
 /// The most leaky buckets of users on a node, and the most users with a debt in one bucket of a key. Each takes about 200
 /// bytes. Beyond it, the smallest debts are forgiven.
 const DEBTORS_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
-
-/// Revocations a second that one key may ask of one node. Each is a decree, which all nodes store. Beyond it: 429.
-const REVOCATIONS_PER_S: Option<NonZeroU64> = NonZeroU64::new(10);
 
 /// Users of a key who may owe similar amounts of bytes, if those add up to more than a second's worth. Beyond it, a request
 /// of that size gets 429, and a response is slowed down.

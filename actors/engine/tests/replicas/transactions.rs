@@ -265,7 +265,8 @@ fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
 #[test]
 fn a_take_is_charged_to_its_own_account_although_it_shares_the_read_of_another() {
     simulate(1, None, async |cluster| {
-        let quota = Some(Quota { items: None, bytes: None, outcome_bytes_max: Some(1) });
+        let outcomes = troupe_shard::OutcomeLimits { user: Some(1), ..Default::default() };
+        let quota = Some(Quota { outcomes, ..Quota::default() });
         let take = |user: &'static str, id| {
             let account = Account::of_key([1; 12]).user("app", user);
             let request = Arc::new(Transaction { quota, ..once(id, lease(false)) });

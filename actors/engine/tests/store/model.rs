@@ -113,6 +113,7 @@ impl Model {
             sum.counters.bytes += one.counters.bytes;
             sum.rows += one.rows;
             sum.stored_bytes += one.stored_bytes;
+            sum.tombstone_bytes += one.tombstone_bytes;
             sum.digest ^= one.digest;
         }
         partitions

@@ -44,7 +44,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let body = html! {
         dl.stats {
             (stat("Size", &size(bucket.bytes), &quota(bucket.stored_bytes, bucket.quotas.max_size, size)))
-            (stat("Items", &count(bucket.objects), &quota(bucket.stored_items, bucket.quotas.max_objects, count)))
+            (stat("Items", &count(bucket.objects), &quota(bucket.objects, bucket.quotas.max_objects, count)))
+            (stat("Beside the quota", &size(bucket.tombstone_bytes + bucket.outcome_bytes), &html! { "tombstones and outcomes" }))
             (stat("Partitions", &count(bucket.partitions), &html! { "that hold an item" }))
             (stat("Conflicts", &conflicts, &html! { "items with siblings" }))
         }

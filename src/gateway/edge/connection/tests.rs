@@ -1,5 +1,4 @@
 use super::*;
-use crate::budget::Budget;
 
 struct Fixture {
     connection: ConnectionCore,
@@ -7,10 +6,9 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn begin(budget_bytes: usize) -> Fixture {
-        let share = Budget::new(budget_bytes, budget_bytes).anonymous_share();
+    fn begin() -> Fixture {
         let now = Instant::now();
-        Fixture { connection: ConnectionCore::new(now, share), now }
+        Fixture { connection: ConnectionCore::new(now, HeadProgress::Nothing), now }
     }
 
     fn after(&mut self, time: Duration) -> &mut ConnectionCore {
@@ -34,7 +32,7 @@ const JUST_BEFORE: Duration = Duration::from_millis(1);
 
 #[test]
 fn a_silent_new_connection_has_the_head_deadline() {
-    let mut fixture = Fixture::begin(0);
+    let mut fixture = Fixture::begin();
     fixture.after(HEAD_TIMEOUT - JUST_BEFORE);
     fixture.check(None);
     fixture.after(JUST_BEFORE);
@@ -43,7 +41,7 @@ fn a_silent_new_connection_has_the_head_deadline() {
 
 #[test]
 fn the_second_head_has_a_deadline_too_from_its_first_byte_on() {
-    let mut fixture = Fixture::begin(0);
+    let mut fixture = Fixture::begin();
     fixture.read(100);
     let now = fixture.now;
     fixture.connection.begin(false, now);
@@ -60,7 +58,7 @@ fn the_second_head_has_a_deadline_too_from_its_first_byte_on() {
 
 #[test]
 fn an_idle_connection_is_kept_for_a_while() {
-    let mut fixture = Fixture::begin(0);
+    let mut fixture = Fixture::begin();
     let now = fixture.now;
     fixture.connection.begin(false, now);
     fixture.connection.end(now);
@@ -70,7 +68,7 @@ fn an_idle_connection_is_kept_for_a_while() {
 
 #[test]
 fn a_pipelined_head_has_a_deadline() {
-    let mut fixture = Fixture::begin(0);
+    let mut fixture = Fixture::begin();
     let now = fixture.now;
     fixture.connection.begin(false, now);
     fixture.connection.keep(5);
@@ -81,7 +79,7 @@ fn a_pipelined_head_has_a_deadline() {
 
 #[test]
 fn bytes_after_a_body_wait_for_the_response() {
-    let mut fixture = Fixture::begin(0);
+    let mut fixture = Fixture::begin();
     let now = fixture.now;
     fixture.connection.begin(true, now);
     fixture.read(64 << 20);
@@ -94,7 +92,7 @@ fn bytes_after_a_body_wait_for_the_response() {
 
 #[test]
 fn a_connection_of_http2_is_idle_while_it_has_no_request() {
-    let mut fixture = Fixture::begin(0);
+    let mut fixture = Fixture::begin();
     let now = fixture.now;
     fixture.connection.multiplex(now);
     fixture.after(KEEP_ALIVE - JUST_BEFORE);
@@ -116,7 +114,7 @@ fn a_connection_of_http2_is_idle_while_it_has_no_request() {
 #[test]
 fn an_unread_body_is_limited_in_length_and_time() {
     for (bytes, time) in [(LEFTOVER_BYTES_MAX + 1, Duration::ZERO), (1, LEFTOVER_TIMEOUT)] {
-        let mut fixture = Fixture::begin(0);
+        let mut fixture = Fixture::begin();
         let now = fixture.now;
         fixture.connection.begin(true, now);
         fixture.connection.end_body(false, now);
@@ -132,15 +130,17 @@ fn an_unread_body_is_limited_in_length_and_time() {
 }
 
 #[test]
-fn long_heads_are_counted_until_their_answer_is_sent() {
-    let mut fixture = Fixture::begin(64 << 10);
-    fixture.read(32 << 10);
-    fixture.check(None);
+fn each_head_has_its_own_room_and_a_body_needs_none() {
+    let mut fixture = Fixture::begin();
+    fixture.read(HEAD_BYTES_MAX);
+    assert_eq!((fixture.connection.head_room(), fixture.connection.head()), (0, HeadProgress::Part));
     let now = fixture.now;
-    fixture.connection.begin(false, now);
+    fixture.connection.begin(true, now);
+    fixture.read(HEAD_BYTES_MAX);
+    assert_eq!(fixture.connection.head_room(), HEAD_BYTES_MAX);
+    fixture.connection.end_body(true, now);
     fixture.connection.end(now);
-    fixture.read(30 << 10);
-    fixture.check(None);
-    fixture.read(10 << 10);
-    fixture.check(Some(CloseReason::BudgetExhausted));
+    assert_eq!(fixture.connection.head(), HeadProgress::Nothing);
+    fixture.read(1);
+    assert_eq!(fixture.connection.head_room(), HEAD_BYTES_MAX - 1);
 }

@@ -1,22 +1,52 @@
 //! Revoke: an access key ends the temporary credentials that it has issued for one prefix.
+//!
+//! Strangers can make a backend revoke, by signing out. So no count refuses the call: calls that wait share a decree, and the
+//! key's archive keeps what the control plane has no room for.
 
 use super::request::{null_is_false, parse};
 use super::service::{Admitted, Outcome, Service};
 use crate::edge;
 use crate::http::error::ApiError;
-use crate::http::limits::ISSUED_AHEAD_MS_MAX;
+use crate::http::limits::{
+    ISSUED_AHEAD_MS_MAX, REVOCATION_ARCHIVE_TIMEOUT, REVOCATION_PAUSE, REVOCATIONS_PER_DECREE_MAX,
+};
 use actix_web::HttpResponse;
+use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::json;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use troupe_audit::Initiator;
+use troupe_audit::{AuditLine, Initiator};
+use troupe_base::account::{Account, FairQueue};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::PartitionKey;
-use troupe_base::limits::CONTROL_CONFIRM_S;
-use troupe_control::{Command, Control, KeyId, Revocation};
+use troupe_base::limits::WRITE_TIMEOUT_S;
+use troupe_base::request_context::{RequestContext, on_account};
+use troupe_control::{Command, KeyId, Revocation};
+use troupe_replication::revocation_archive;
+
+/// The calls that wait at this node. Keys take turns, and take one place in the control plane's queue together, so that
+/// operators do not wait behind them. Each call has a connection, which bounds their number.
+#[derive(Default)]
+pub(crate) struct RevocationQueue(Mutex<QueueState>);
+
+#[derive(Default)]
+struct QueueState {
+    calls: FairQueue<WaitingCall>,
+    is_served: bool,
+}
+
+struct WaitingCall {
+    key: KeyId,
+    revocation: Revocation,
+    initiator: Initiator,
+    context: RequestContext,
+    /// Dropped if the decree fails.
+    confirm: oneshot::Sender<()>,
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -49,50 +79,88 @@ pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(Option<PartitionKey>, u
 }
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    if request.grant.allowance().account.is_user() || request.is_body_open {
+    let account = request.grant.allowance().account;
+    if account.is_user() || request.is_body_open {
         return Err(ApiError::MayNotRevoke);
     }
     let (prefix, up_to_ms) = parse_revoke(request.body, cluster_now())?;
     let bucket = request.control.bucket(request.grant.bucket()).ok_or(ApiError::NoSuchBucket)?;
     let key = request.grant.key();
-    let control = service.control.clone();
     let revocation = bucket.revocation(key, prefix, up_to_ms);
     let initiator = Initiator { who: "key".to_owned(), via: "k2v", from: edge::client_address(request.head) };
-    let line = initiator.begin("RevokeCredentials");
-    line.note_fields(json!({
-        "accessKeyId": key.as_str(),
-        "bucketId": bucket.id.to_string(),
-        "prefix": revocation.prefix.as_ref().map(PartitionKey::as_str),
-        "allPartitions": revocation.prefix.is_none(),
-    }));
-    // A task of its own, so that a caller who hangs up does not free the turn early.
-    let decided = actix_rt::spawn(async move {
-        let result = revoke_in_turn(&control, key, revocation).await;
-        line.finish(if result.is_ok() { "ok" } else { "failed" });
-        result
-    });
+    let context = RequestContext::current().unwrap_or_default();
+    let (confirm, confirmed) = oneshot::channel();
+    let mut queue = service.revocations.lock();
+    queue.calls.push(Some(account), WaitingCall { key, revocation, initiator, context, confirm });
+    if !std::mem::replace(&mut queue.is_served, true) {
+        actix_rt::spawn(serve_queue(service.clone()));
+    }
     Outcome::later(async move {
-        decided.await.unwrap_or(Err(ApiError::RevocationUnknown))?;
+        let confirmed = timeout(Duration::from_secs(WRITE_TIMEOUT_S), confirmed).await;
+        confirmed.ok().and_then(Result::ok).ok_or(ApiError::RevocationUnknown)?;
         // Credentials that are issued after the answer must not fall into the revoked millisecond.
         sleep(Duration::from_millis(1)).await;
         Ok(HttpResponse::NoContent().finish())
     })
 }
 
-/// Keys take one place in the control plane's queue together, so that operators do not wait behind them.
-async fn revoke_in_turn(control: &Control, key: KeyId, revocation: Revocation) -> Result<(), ApiError> {
-    static TURN: Semaphore = Semaphore::const_new(1);
-    let _turn = timeout(Duration::from_secs(CONTROL_CONFIRM_S), TURN.acquire())
-        .await
-        .map_err(|_| ApiError::RevocationUnknown)?;
-    // Checked in the turn, so that the calls that waited for it count.
-    let wait_ms =
-        control.snapshot().key_by_id(key).and_then(|key| key.revocations.wait_ms(revocation.up_to_ms));
-    if let Some(wait_ms) = wait_ms {
-        return Err(ApiError::TooManyRevocations { wait_s: wait_ms.div_ceil(1000) });
+async fn serve_queue(service: Service) {
+    while let Some((account, calls)) = service.revocations.next_calls() {
+        on_account(account, decide(&service, calls)).await;
+        sleep(REVOCATION_PAUSE).await;
     }
-    let command = Command::Revoke { key, revocations: vec![revocation] };
-    control.change(command).await.map_err(|_| ApiError::RevocationUnknown)
+}
+
+/// Decides some calls of one key in one decree.
+async fn decide(service: &Service, calls: Vec<WaitingCall>) {
+    let key = calls[0].key;
+    let lines: Vec<AuditLine> = calls.iter().map(WaitingCall::audit_line).collect();
+    let archive = async |call: &WaitingCall| {
+        let write = revocation_archive::write(&service.replicas, key, call.revocation.clone());
+        let is_archived = timeout(REVOCATION_ARCHIVE_TIMEOUT, write).await == Ok(Some(()));
+        Revocation { is_archived, ..call.revocation.clone() }
+    };
+    let revocations = join_all(calls.iter().map(archive)).await;
+    let is_decided = service.control.change(Command::Revoke { key, revocations }).await.is_ok();
+    for (call, line) in calls.into_iter().zip(lines) {
+        call.context.enter(|| line.finish(if is_decided { "ok" } else { "failed" }));
+        if is_decided {
+            // The caller may have hung up.
+            let _ = call.confirm.send(());
+        }
+    }
+}
+
+impl RevocationQueue {
+    /// The first calls of the key whose turn it is. After `None`, the next call starts another task.
+    fn next_calls(&self) -> Option<(Option<Account>, Vec<WaitingCall>)> {
+        let mut queue = self.lock();
+        queue.calls.extract(|call| call.confirm.is_closed());
+        queue.is_served = !queue.calls.is_empty();
+        let (account, first) = queue.calls.pop()?;
+        let mut places = 1..REVOCATIONS_PER_DECREE_MAX;
+        let mut calls = queue.calls.extract(|call| call.key == first.key && places.next().is_some());
+        calls.insert(0, first);
+        Some((account, calls))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl WaitingCall {
+    fn audit_line(&self) -> AuditLine {
+        let Revocation { bucket, prefix, .. } = &self.revocation;
+        let line = self.initiator.begin("RevokeCredentials");
+        line.note_fields(json!({
+            "accessKeyId": self.key.as_str(),
+            "bucketId": bucket.to_string(),
+            "prefix": prefix.as_ref().map(PartitionKey::as_str),
+            "allPartitions": prefix.is_none(),
+        }));
+        line
+    }
 }
 
 #[cfg(test)]

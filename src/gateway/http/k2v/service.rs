@@ -3,6 +3,7 @@
 use super::garage_tokens::write_context;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use super::quotas::{self, LimitedCaller};
+use super::revoke::RevocationQueue;
 use super::transactor::{Transactor, idempotency, set_if, transaction_of};
 use crate::budget::Budget;
 use crate::call::{Access, Call};
@@ -45,6 +46,7 @@ pub(crate) struct Service {
     pub(crate) stopping: Stop,
     pub(crate) answers: Arc<Budget>,
     pub(crate) requests: Arc<Budget>,
+    pub(crate) revocations: Arc<RevocationQueue>,
 }
 
 /// A request that may be served: signed by a key with the permission, its body read and compared with its digest.

@@ -80,7 +80,15 @@ impl Scene {
         let stopping = Stop::default();
         let Budgets { requests, answers } = Budgets::default();
         let value_bytes_max = VALUE_BYTES_MAX_DEFAULT;
-        let service = Service { replicas, value_bytes_max, control, stopping, answers, requests };
+        let service = Service {
+            replicas,
+            value_bytes_max,
+            control,
+            stopping,
+            answers,
+            requests,
+            revocations: Arc::default(),
+        };
         let scene = Scene { service };
         let items = (0..count).map(|at| json!({ "pk": "p", "sk": at.to_string(), "v": "" })).collect();
         scene.admit(OWNER, "/app", &Value::Array(items)).await.await.unwrap();
@@ -259,29 +267,24 @@ async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
 }
 
 #[actix_rt::test]
-async fn a_flood_of_sign_outs_is_refused_before_it_ends_the_credentials_of_other_users() {
+async fn sign_outs_that_wait_share_decrees_and_another_key_does_not_wait_for_them_all() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
-    let control = &scene.service.control;
-    let now = wall_now().0;
-    let snapshot = control.snapshot();
-    let bucket = snapshot.resolve_global("app").unwrap();
-    let of_user = |user| bucket.revocation(CALLER, PartitionKey::new(&format!("u/{user}/")).ok(), now);
-    control
-        .change(Command::Revoke { key: CALLER, revocations: (1..5000).map(of_user).collect() })
-        .await
-        .unwrap();
-    let sign_out =
-        async |key, prefix: &str| scene.admit(key, "/app?revoke", &json!({ "prefix": prefix })).await;
-    // Both are admitted before either is decided.
-    let last = sign_out(CALLER, "u/eve/").await;
-    let refused = sign_out(CALLER, "u/eve2/").await;
-    last.await.unwrap();
-    let response = refused.await.unwrap_err().response("garage", "/app");
-    assert_eq!(response.status(), 429);
-    assert!(response.headers().contains_key("retry-after"));
-    assert_eq!(control.snapshot().key_by_id(CALLER).unwrap().revocations.as_slice().len(), 5000);
-    sign_out(OWNER, "u/eve/").await.await.unwrap();
+    let sign_out = async |key, user: usize| {
+        scene.admit(key, "/app?revoke", &json!({ "prefix": format!("u/{user}/") })).await
+    };
+    let revoked = || scene.service.control.snapshot().key_by_id(CALLER).unwrap().revocations.as_slice().len();
+    let mut flood = Vec::new();
+    for user in 0..200 {
+        flood.push(sign_out(CALLER, user).await);
+    }
+    drop(flood.pop());
+    sign_out(OWNER, 0).await.await.unwrap();
+    assert_eq!(revoked(), 64);
+    for answer in flood {
+        answer.await.unwrap();
+    }
+    assert_eq!(revoked(), 199, "a caller that hangs up leaves the queue");
 }
 
 #[actix_rt::test]

@@ -48,18 +48,12 @@ impl Transactor {
             let share =
                 if reserved > UNCOUNTED_BYTES_MAX { Some(self.memory.item(reserved).await?) } else { None };
             let caller = LimitedCaller::of(&self.grant, &self.control);
-            let mut room =
+            let room =
                 quotas::reserve(caller, &self.replicas, || WriteDemand::of_transaction(transaction)).await?;
             if let Some(room) = &room {
                 Arc::make_mut(transaction).quota = Some(room.quota());
             }
             let outcome = self.attempt(transaction).await;
-            if let (Some(room), Ok(jobs), TransactionBody::Take(query)) =
-                (&mut room, &outcome, &transaction.body)
-                && matches!(query.kind, TakeKind::Lease { .. })
-            {
-                room.add_leased(jobs);
-            }
             match quotas::settle(room, outcome) {
                 // With some room to spare, so that an item which keeps growing does not outrun the request.
                 Err(ApiError::Write(WriteError::AnswerTooLarge { bytes })) if bytes > reserved => {

@@ -91,14 +91,6 @@ fn a_flood_of_users_fills_no_memory_locks_nobody_out_and_erases_no_large_debt() 
 }
 
 #[test]
-fn a_key_has_a_rate_of_revocations_without_any_setting() {
-    let mut core = RateCore::default();
-    let key = caller(0, (0, 0), (0, 0));
-    let revoked = (0..50).filter(|_| core.admit(Duration::ZERO, &key, Usage::Revocation).is_ok());
-    assert_eq!(revoked.count(), 10);
-}
-
-#[test]
 fn fresh_users_with_large_bodies_neither_defeat_the_keys_rate_nor_stop_another_user() {
     for usage in [Usage::Request(Some(200_000)), Usage::Admitted(200_000), Usage::Response(200_000)] {
         let core = &mut RateCore::default();
@@ -137,11 +129,11 @@ fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
 
 #[test]
 fn only_a_usage_that_some_rate_counts_is_restricted() {
-    let usages = [Usage::Request(None), Usage::Response(0), Usage::Response(1), Usage::Revocation];
+    let usages = [Usage::Request(None), Usage::Response(0), Usage::Response(1), Usage::Admitted(0)];
     for (rates, expected) in [
-        ((0, 0), [false, false, false, true]),
-        ((5, 0), [true, false, false, true]),
-        ((0, 5), [true, false, true, true]),
+        ((0, 0), [false, false, false, false]),
+        ((5, 0), [true, false, false, false]),
+        ((0, 5), [true, false, true, false]),
     ] {
         assert_eq!(usages.map(|usage| caller(0, rates, (0, 0)).restricts(usage)), expected, "{rates:?}");
     }

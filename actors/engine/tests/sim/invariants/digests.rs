@@ -17,13 +17,13 @@ pub(crate) fn check(store: &impl Store) -> Result<(), Violation> {
     for partition in PARTITIONS.iter().chain([&*BANK]) {
         let mut rows = 0;
         let mut digest = 0;
-        let mut bytes = 0;
+        let mut bytes = [0, 0];
         let scanned = snapshot.scan_items(partition.hash, &KeyRange::all(), &mut |sort_key, returned| {
             let one = returned.map(|stored| PartitionState::of(partition.hash, sort_key, &stored.item));
             rows += 1;
             let one = one.unwrap_or_default();
             digest ^= one.digest;
-            bytes += one.stored_bytes;
+            bytes = [bytes[0] + one.stored_bytes, bytes[1] + one.tombstone_bytes];
             ControlFlow::Continue(())
         });
         scanned.map_err(failed)?;
@@ -31,8 +31,9 @@ pub(crate) fn check(store: &impl Store) -> Result<(), Violation> {
         let stored = snapshot.partition(partition.hash).map_err(failed)?;
         require(EXACT, stored.is_some() == (rows > 0), || format!("{stored:?} is kept of {rows} rows"))?;
         let state = stored.map(|stored| stored.state).unwrap_or_default();
-        require(EXACT, (state.rows, state.digest, state.stored_bytes) == (rows, digest, bytes), || {
-            format!("{state:?} is kept of {rows} rows with {bytes} bytes and the digest {digest}")
+        let kept_bytes = [state.stored_bytes, state.tombstone_bytes];
+        require(EXACT, (state.rows, state.digest, kept_bytes) == (rows, digest, bytes), || {
+            format!("{state:?} is kept of {rows} rows with {bytes:?} bytes and the digest {digest}")
         })?;
     }
     for (segment, digest) in segments {
