@@ -53,3 +53,6 @@ pub(super) const GUESS_QUEUES: usize = 16;
 /// while nodes hang. So it follows the operator's patience, and allows for nine round trips between distant sites.
 /// At the limit: the answer lacks `storedBytes`.
 pub(crate) const KEY_COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Buckets whose outcomes `ListBucketsInfo` counts at the same time. Each count asks every node.
+pub(crate) const OUTCOME_COUNTS_MAX: usize = 64;

@@ -2,11 +2,14 @@ use crate::call::{AdminCall, json};
 use crate::dates::rfc3339;
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
+use crate::limits::OUTCOME_COUNTS_MAX;
 use crate::model::{
     BucketAliasRequest, BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey,
     GetBucketInfoResponse, ListBucketsResponseItem, UpdateBucketRequestBody,
 };
 use crate::{Admin, BucketUsage, StoredData, search};
+use futures_util::future::join;
+use futures_util::{StreamExt, stream};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use troupe_base::ids::BucketId;
 use troupe_base::job;
 use troupe_control::{Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp};
 use troupe_replication::ReadError;
+use troupe_replication::transact::outcomes::OutcomePool;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
@@ -83,9 +87,15 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
     let ids = page(&admin.control.snapshot(), call)?.iter().map(|bucket| bucket.id).collect();
     let usage = admin.data.usage_by_bucket(ids).await;
+    let count = |id| async move { (id, admin.data.outcome_bytes(OutcomePool::Bucket(id)).await) };
+    let counts: Vec<_> = usage.keys().copied().map(count).collect();
+    let outcome_bytes: BTreeMap<_, _> =
+        stream::iter(counts).buffer_unordered(OUTCOME_COUNTS_MAX).collect().await;
     // A bucket without usage lacks a replica, or has just joined the page. Leaving it out would cut the list.
     let snapshot = admin.control.snapshot();
-    let item = |bucket: &Bucket| Some(describe(&snapshot, bucket, *usage.get(&bucket.id)?));
+    let item = |bucket: &Bucket| {
+        Some(describe(&snapshot, bucket, *usage.get(&bucket.id)?, *outcome_bytes.get(&bucket.id)?))
+    };
     let items: Option<Vec<_>> = page(&snapshot, call)?.into_iter().map(item).collect();
     json(&items.ok_or(ReadError::Unavailable)?)
 }
@@ -129,7 +139,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         .transpose()?;
     call.change(admin, Command::CreateBucket { id, global_alias, local_alias }).await?;
     // The new bucket is empty, so no replica is queried, and the call succeeds even if some are down.
-    info_with(admin, id, BucketUsage::default())
+    info_with(admin, id, BucketUsage::default(), 0)
 }
 
 /// Quotas come last, because any quotas are valid: an invalid request changes nothing.
@@ -193,16 +203,23 @@ pub(super) fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'
 
 /// The description of a bucket, which is also the response to every change of it.
 pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
-    info_with(admin, id, admin.data.usage(id).await?)
+    let (usage, outcome_bytes) =
+        join(admin.data.usage(id), admin.data.outcome_bytes(OutcomePool::Bucket(id))).await;
+    info_with(admin, id, usage?, outcome_bytes)
 }
 
-fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage) -> AdminResult {
+fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage, outcome_bytes: u64) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let bucket = snapshot.bucket(id).ok_or_else(|| AdminError::NoBucketFound(id.to_string()))?;
-    json(&describe(&snapshot, bucket, usage))
+    json(&describe(&snapshot, bucket, usage, outcome_bytes))
 }
 
-fn describe(snapshot: &ControlSnapshot, bucket: &Bucket, usage: BucketUsage) -> GetBucketInfoResponse {
+fn describe(
+    snapshot: &ControlSnapshot,
+    bucket: &Bucket,
+    usage: BucketUsage,
+    outcome_bytes: u64,
+) -> GetBucketInfoResponse {
     GetBucketInfoResponse {
         id: bucket.id.to_string(),
         created: rfc3339(bucket.created_ms),
@@ -220,6 +237,8 @@ fn describe(snapshot: &ControlSnapshot, bucket: &Bucket, usage: BucketUsage) -> 
         partitions: usage.partitions,
         stored_items: usage.stored_items,
         stored_bytes: usage.stored_bytes,
+        tombstone_bytes: usage.tombstone_bytes,
+        outcome_bytes,
         cors_rules: bucket.cors_rules.iter().cloned().map(Into::into).collect(),
     }
 }
