@@ -1,7 +1,7 @@
 # The clients for Python and JavaScript, the console, and generated clients.
 
 # The clients for Python and JavaScript, installed from the files of a release: their types, the examples of their pages,
-# examples/notes, and the behaviours of docs/reference/client-behaviours.md against a cluster.
+# examples/notes, and the behaviours of tests/vectors/behaviours.md against a cluster.
 clients() {
     local suites=() version
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)

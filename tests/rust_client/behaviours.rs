@@ -1,4 +1,4 @@
-//! The library has the behaviours of `docs/reference/client-behaviours.md`, at three real nodes of which one is killed half way.
+//! The library has the behaviours of `tests/vectors/behaviours.md`, at three real nodes of which one is killed half way.
 //! Each behaviour is a function of its name, which also names its partition.
 
 use crate::faulty_proxy::{FaultyProxy, fault_cases};

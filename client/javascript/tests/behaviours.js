@@ -1,4 +1,4 @@
-// The behaviours of docs/reference/client-behaviours.md, before and after a node is killed. The same file runs in Node.js, in Deno
+// The behaviours of tests/vectors/behaviours.md, before and after a node is killed. The same file runs in Node.js, in Deno
 // and in a browser, so it uses nothing but the web platform. TypeScript checks it against the package's declarations.
 
 import { Bucket, DELETE, Lock, NEVER, Queue, RateLimit, SlowDown } from 'troupe-k2v'

@@ -1,4 +1,4 @@
-"""The behaviours of docs/reference/client-behaviours.md, for both clients, before and after a node is killed.
+"""The behaviours of tests/vectors/behaviours.md, for both clients, before and after a node is killed.
 
 tests/python_js/cluster.py provides the cluster. `unittest` runs the classes in the order of their names.
 """

@@ -1,8 +1,8 @@
-//! Every client's suite has a test for each behaviour of `docs/reference/client-behaviours.md`.
+//! Every client's suite has a test for each behaviour of `tests/vectors/behaviours.md`.
 
 use crate::source::Source;
 
-const PAGE: &str = "docs/reference/client-behaviours.md";
+const PAGE: &str = "tests/vectors/behaviours.md";
 
 /// Each client's suite, and what precedes the name of a test in it.
 const SUITES: &[(&str, &str)] = &[
