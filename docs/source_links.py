@@ -1,7 +1,7 @@
 """An mdBook preprocessor: points the links that leave the book, such as `../../deploy/troupe.toml`, at the repository.
 
 The repository is this checkout, unless TROUPE_SOURCE_URL names the address of its root on the web. If that variable is
-empty, the links become plain text. The guides of the clients, which live in their packages, replace their pages in the book.
+empty, the links become plain text. The guides of the clients, which live in their packages, become pages below `clients.md`.
 """
 
 import json
@@ -19,6 +19,7 @@ PAGE_OF_GUIDE = {
     "client/rust/README.md": "docs/how-to/rust-client.md",
 }
 GUIDE_OF_PAGE = {page: guide for guide, page in PAGE_OF_GUIDE.items()}
+TITLE_OF_PAGE = dict(zip(GUIDE_OF_PAGE, ["The Python client", "The JavaScript client", "The Rust client and k2v-cli"]))
 
 
 def rewrite(chapter):
@@ -40,10 +41,27 @@ def rewrite(chapter):
     chapter["content"] = re.sub(rf"\[((?:[^][]|\[[^][]*\])*)\]\(({path})(#[^)]*)?\)", link, content)
 
 
+def guide_below(parent, number, page):
+    path = page.removeprefix("docs/")
+    chapter = {
+        "name": TITLE_OF_PAGE[page],
+        "number": [*parent["number"], number],
+        "sub_items": [],
+        "path": path,
+        "source_path": path,
+        "parent_names": [parent["name"]],
+    }
+    rewrite(chapter)
+    return {"Chapter": chapter}
+
+
 def visit(node):
     """The JSON decoder calls this for every object, and so for the chapters at every depth."""
     if "Chapter" in node:
-        rewrite(node["Chapter"])
+        chapter = node["Chapter"]
+        rewrite(chapter)
+        if chapter["source_path"] == "how-to/clients.md":
+            chapter["sub_items"] = [guide_below(chapter, *numbered) for numbered in enumerate(GUIDE_OF_PAGE, 1)]
     return node
 
 

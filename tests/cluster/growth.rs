@@ -7,8 +7,7 @@ use troupe_harness::{
     Client, ClusterPermit, Config, Credentials, Home, Node, RPC_SECRET, wait_for_text, wait_until,
 };
 
-pub(crate) const PAGES: &str =
-    concat!(include_str!("../../docs/how-to/grow.md"), include_str!("../../docs/how-to/shrink.md"));
+pub(crate) const PAGES: &str = include_str!("../../docs/how-to/grow.md");
 
 const MACHINE_1: &str = "machine 1";
 const OTHERS: &str = "machines 2 and 3";

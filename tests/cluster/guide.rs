@@ -16,7 +16,7 @@ const PAGES: &str = concat!(
     include_str!("../../docs/how-to/snapshots.md"),
     include_str!("../../docs/how-to/single-node.md"),
     include_str!("../../docs/how-to/commands.md"),
-    include_str!("../../docs/how-to/connect-nodes.md"),
+    include_str!("../../docs/how-to/manual-cluster.md"),
     include_str!("../../docs/how-to/background-work.md"),
     include_str!("../../docs/how-to/clocks.md"),
     include_str!("../../docs/how-to/quotas.md"),

@@ -1,4 +1,4 @@
-//! The command of docs/how-to/sample-data.md, as it is printed there.
+//! The command of docs/how-to/clients.md, as it is printed there.
 
 use crate::program::{Program, binary};
 use std::path::Path;
@@ -24,5 +24,5 @@ fn the_debian_package_list_comes_back_byte_for_byte() {
     }
     let again = program.shell(&format!("sh '{}'", script.display()));
     assert!(again.code == 1 && again.err.contains("is not empty: `"), "{again:?}");
-    assert!(include_str!("../../docs/how-to/sample-data.md").contains("examples/shell/debian-packages.sh"));
+    assert!(include_str!("../../docs/how-to/clients.md").contains("examples/shell/debian-packages.sh"));
 }
