@@ -216,6 +216,10 @@ pub const TAKE_ATTEMPTS_MAX: usize = 16;
 /// some ninety pages on a slow cluster. Beyond it: 503, not applied.
 pub const TAKE_SEARCH_TIMEOUT_S: u64 = 10;
 
+/// Bytes that one replica scans for the takes of a group, with [`ITEM_COST`] for each row. The shard handles nothing else
+/// meanwhile. Beyond it, the takes get their candidates from a quorum read.
+pub const HEAD_SCAN_COST_MAX: usize = 4 << 20;
+
 /// The shortest and the longest pause of a waiting take that no write wakes, in milliseconds. A job may be due by this
 /// node's clock and not yet by the leader's, and a clock may be set during a pause.
 pub const TAKE_PAUSE_MS: [u64; 2] = [10, 10_000];
@@ -308,6 +312,13 @@ pub const CONDITIONAL_QUEUE_MAX: usize = 4096;
 /// replica rejects, and two for lost messages.
 pub const CONDITIONAL_BALLOTS_MAX: u32 = 4;
 
+/// Microseconds by which an offer may be slower than the Prepare that it saves, because it also saves a message.
+pub const OFFER_DELAY_US_MAX: u64 = 2000;
+
+/// Bytes of a proposal for which a leader waits one more millisecond before it asks another replica too, up to
+/// [`STALLED_AFTER_MS`]. No link's rate is measured, and a wrong guess only costs time or bytes.
+pub const PROPOSAL_BYTES_PER_MS: usize = 1000;
+
 /// Phases that a leader needs to take a shard over: a new ballot at two replicas in turn, and three phases each for the open
 /// proposal and for its own. An outbid leader pauses for that long, by the phases that it has measured.
 pub const TAKEOVER_PHASES: u64 = 8;
@@ -344,6 +355,10 @@ pub const STALL_WAIT_S: u64 = 15;
 /// How long a leader waits for another one to settle its proposal, in seconds, beyond the time of two takeovers. It then
 /// tries again itself.
 pub const SETTLE_TIMEOUT_S: u64 = 3;
+
+/// How long transactions wait at a node that has just started and does not vote yet, in milliseconds: a few round trips and
+/// flushes of its peers. Beyond it, the next replica leads.
+pub const VOTE_WAIT_MS: u64 = 2000;
 
 /// How often a transaction starts again at the first leader, because a leader has stepped down for one that has returned.
 /// Beyond it, the next replica leads.

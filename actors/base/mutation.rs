@@ -292,6 +292,24 @@ mutations! {
     OutbidLeaderGivesUp,
     /// A leader takes its proposal for void although a replica outside its majority may have accepted it.
     UnseenProposalTakenForVoid,
+    /// A replica accepts an offer although it has other states of the items than the leader.
+    OfferAcceptedOverOtherRows,
+    /// A replica accepts an offer although it has the outcome of one of its requests.
+    OfferAcceptedOverAnOutcome,
+    /// A replica accepts an offer although it may have purged the outcome of one of its requests.
+    OfferAcceptedOverAPurge,
+    /// A leader makes an offer although it and one other replica are no majority of each layout version.
+    OfferCheckedByAMinority,
+    /// A leader accepts its offer beside the other replica, not after it.
+    OfferAcceptedByTheLeaderFirst,
+    /// A leader takes its offer for chosen although its own replica has promised a higher ballot meanwhile.
+    OfferChosenWithoutTheLeader,
+    /// A leader withdraws an offer that one replica declines, although it has sent it to another one too.
+    SentOfferWithdrawn,
+    /// A leader proposes its own proposal again although no replica reports it, and so none may have checked it.
+    UnreportedProposalAdopted,
+    /// A take misses a key that the leader's replica lacks.
+    TakeTrustsTheLeadersKeys,
     /// A leader evaluates a request whose client has gone.
     AbandonedRequestEvaluated,
     /// A leader whose disk has stalled keeps its requests.

@@ -116,8 +116,13 @@ impl Inner {
                     return Err(Refusal::NotServed);
                 }
                 drop(layout);
-                let settled =
-                    transact::shell::settle(&self.router, &self.operations.leader_queues, shard, *register);
+                let settled = transact::shell::settle(
+                    &self.router,
+                    &self.operations.leader_queues,
+                    from,
+                    shard,
+                    *register,
+                );
                 Ok(encode(&self.router.calls().serve(settled).await?))
             }
             Message::Check { version, writes, quota } => {

@@ -1,9 +1,11 @@
 //! A shard's part in Paxos: the requests of a leader, and the rules by which its [`Register`] follows them.
 
 use super::BatchId;
+use super::head::RangeHead;
 use super::register::{Lineage, Proposal, ProposalId, Register, RegisterBallot};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::borrow::Cow;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{ItemKey, ShardIndex};
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
@@ -22,10 +24,14 @@ pub enum RegisterRequest {
         /// The newest proposal that the leader knows to be finished. A request that reads nothing stores this fact.
         finished: ProposalId,
         lineage: Lineage,
-        /// The items to read, each with the state hash that the leader expects, if it expects one.
-        items: Vec<(ItemKey, Option<u64>)>,
+        items: Vec<ItemQuery>,
         /// The requests whose outcomes are looked up.
         ids: Vec<TransactionId>,
+        /// The ranges in which the replica looks for values that the leader lacks.
+        heads: Vec<RangeHead>,
+        /// A proposal that the leader has evaluated on its own replica alone. The replica accepts it if its promise would
+        /// tell the leader nothing new. Any other reply means that it never will, because no request is delivered twice.
+        offer: Option<Box<Register>>,
     },
     Accept {
         /// Its id, with the leader's ballot.
@@ -35,17 +41,53 @@ pub enum RegisterRequest {
     },
 }
 
+/// An item that a leader asks for, and what the leader has of it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ItemQuery {
+    pub key: ItemKey,
+    /// A state with this hash is only confirmed.
+    pub hash: Option<u64>,
+    /// The values that this covers are sent empty. The leader has them, or knows that they are overwritten.
+    pub known: Context,
+}
+
+impl ItemQuery {
+    /// The entry of [`RegisterPromise::items`].
+    pub(super) fn answer(&self, mut item: Item<'_>) -> Option<ByteBuf> {
+        (self.hash != Some(item.state_hash())).then(|| {
+            let known = item.siblings_mut().filter(|(dot, _)| self.known.covers(*dot));
+            known.filter_map(|(_, value)| value.bytes_mut()).for_each(|bytes| *bytes = Cow::Borrowed(&[]));
+            item.encode().into()
+        })
+    }
+}
+
 impl RegisterRequest {
-    /// Whether it asks for an item or an outcome.
+    /// The ranges that it asks about.
+    pub fn heads(&self) -> &[RangeHead] {
+        if let RegisterRequest::Prepare { heads, .. } = self { heads } else { &[] }
+    }
+
+    /// The proposal that the replica may accept with it.
+    pub fn proposal(&self) -> Option<&Proposal> {
+        match self {
+            RegisterRequest::Prepare { offer, .. } => offer.as_ref()?.open.as_ref(),
+            RegisterRequest::Accept { proposal, .. } => Some(proposal),
+        }
+    }
+
+    /// Whether it asks for an item, an outcome or a range.
     pub(super) fn reads(&self) -> bool {
         matches!(self, RegisterRequest::Prepare { items, ids, .. } if !items.is_empty() || !ids.is_empty())
+            || !self.heads().is_empty()
     }
 
     /// The segments whose items it reads.
     pub(super) fn segments(&self) -> SegmentSet {
         match self {
-            RegisterRequest::Prepare { items, .. } => {
-                SegmentSet::of(items.iter().map(|(key, _)| key.partition))
+            RegisterRequest::Prepare { items, heads, .. } => {
+                let of_items = items.iter().map(|item| item.key.partition);
+                SegmentSet::of(of_items.chain(heads.iter().map(|head| head.partition)))
             }
             RegisterRequest::Accept { .. } => SegmentSet::NONE,
         }
@@ -59,7 +101,7 @@ pub enum RegisterReply {
     Rejected(RegisterBallot),
     /// The replica has promised the ballot.
     Promised(Box<RegisterPromise>),
-    /// The replica has accepted the proposal.
+    /// The replica has accepted the proposal, or the offer.
     Accepted { is_complete: bool },
     /// A sole replica is a majority, so it has accepted and stored the proposal in one commit.
     Finished,
@@ -74,12 +116,14 @@ pub struct RegisterPromise {
     /// The newest time that the replica knows to be used. The leader mints above it.
     pub newest_time: u64,
     /// The first items of the request, as many as fit into [`super::ShardLimits::proposal_bytes_max`] and at least one.
-    /// Each is encoded and stripped by `clock`, or `None` if it has the expected hash.
+    /// Each is encoded and stripped by `clock`, or `None`: see [`ItemQuery`].
     pub items: Vec<Option<ByteBuf>>,
     /// The replica's shard clock; empty if no item needs it.
     pub clock: Context,
     /// What it knows about the first ids of the request, again as many as fit and at least one.
     pub outcomes: Vec<KnownOutcome>,
+    /// Whether a range of the request may have a value here under a key that the leader has not listed.
+    pub has_unlisted_keys: bool,
 }
 
 impl RegisterPromise {
@@ -99,7 +143,23 @@ impl RegisterPromise {
             clock: if items.iter().any(Option::is_some) { clock } else { Context::empty() },
             items,
             outcomes,
+            has_unlisted_keys: false,
         }
+    }
+
+    /// Whether a leader that knows `finished` evaluates its group in the same way with this promise and without it.
+    pub(super) fn tells_nothing_new(&self, finished: ProposalId) -> bool {
+        let is_new = |known: &KnownOutcome| match known {
+            KnownOutcome::Unseen => false,
+            KnownOutcome::Forgotten => !is_on(Mutation::OfferAcceptedOverAPurge),
+            KnownOutcome::Recorded(_) => !is_on(Mutation::OfferAcceptedOverAnOutcome),
+        };
+        self.is_complete
+            && self.newer.is_none()
+            && self.newest_time <= finished.time
+            && (self.items.iter().all(Option::is_none) || is_on(Mutation::OfferAcceptedOverOtherRows))
+            && !self.outcomes.iter().any(is_new)
+            && !self.has_unlisted_keys
     }
 }
 
@@ -109,15 +169,15 @@ pub type ReadOutcome<'r> = &'r dyn Fn(TransactionId) -> Result<KnownOutcome, Sto
 /// [`RegisterPromise::items`] and [`RegisterPromise::outcomes`].
 type PromisedRows = (Vec<Option<ByteBuf>>, Vec<KnownOutcome>);
 
-/// Reads what a leader has asked for. `read` applies [`unless_expected`] to an item.
+/// Reads what a leader has asked for. `read` applies [`ItemQuery::answer`] to an item.
 pub(super) fn read_for_leader(
-    keys: &[(ItemKey, Option<u64>)],
+    queries: &[ItemQuery],
     ids: &[TransactionId],
     bytes_max: usize,
     read_outcome: ReadOutcome<'_>,
-    mut read: impl FnMut(&ItemKey, Option<u64>) -> Result<Option<ByteBuf>, StoreError>,
+    read: impl FnMut(&ItemQuery) -> Result<Option<ByteBuf>, StoreError>,
 ) -> Result<PromisedRows, StoreError> {
-    let items = keys.iter().map(|(key, expected)| read(key, *expected));
+    let items = queries.iter().map(read);
     let items = first_within(items, bytes_max, |item| item.as_ref().map_or(0, |encoded| encoded.len()))?;
     Ok((items, first_within(ids.iter().copied().map(read_outcome), bytes_max, KnownOutcome::bytes)?))
 }
@@ -141,29 +201,23 @@ fn first_within<T>(
     Ok(first)
 }
 
-/// The encoded item, unless it has the state hash that the leader expects.
-pub(super) fn unless_expected(item: &Item<'_>, expected: Option<u64>) -> Option<ByteBuf> {
-    (expected != Some(item.state_hash())).then(|| item.encode().into())
-}
-
 impl RegisterRequest {
     /// Whether a request of another node is within its bounds, and all its items belong to `shard`.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
-        match self {
-            RegisterRequest::Prepare { items, ids, .. } => {
-                items.len().max(ids.len()) <= CONDITIONAL_ITEMS_MAX
-                    && items.iter().all(|(key, _)| key.partition.shard() == shard)
+        let reads_within_it = match self {
+            RegisterRequest::Prepare { items, ids, heads, .. } => {
+                items.len().max(ids.len()).max(heads.len()) <= CONDITIONAL_ITEMS_MAX
+                    && items.iter().all(|item| item.key.partition.shard() == shard)
+                    && heads.iter().all(|head| head.is_of(shard))
             }
-            RegisterRequest::Accept { proposal, .. } => proposal.is_of(shard),
-        }
+            RegisterRequest::Accept { .. } => true,
+        };
+        reads_within_it && self.proposal().is_none_or(|proposal| proposal.is_of(shard))
     }
 
     /// Whether a full disk must refuse it. Deletions continue there, conditional ones too.
     pub(super) fn grows(&self) -> bool {
-        match self {
-            RegisterRequest::Prepare { .. } => false,
-            RegisterRequest::Accept { proposal, .. } => proposal.grows(),
-        }
+        self.proposal().is_some_and(Proposal::grows)
     }
 }
 

@@ -5,15 +5,15 @@
 //! bounds. Requests wait in a bounded channel, and the actor takes them in turns whenever its mailbox is empty. A
 //! flooded shard therefore handles its commits first, and yields to the other shards of its thread.
 
-use super::batch_sender::{BatchSender, PeerAnswered};
+use super::batch_sender::{BatchSender, OutgoingMerge, PeerAnswered};
 use super::change_log::ChangeLogs;
 use super::in_flight::free_if_empty;
 use super::published::Publisher;
 use super::request::{ReplyTo, ShardRequest};
 use super::row_check::RowChecker;
 use super::{
-    BatchId, Effect, Event, Fence, PollError, PollId, ReadRow, Receipt, RegisterReply, RegisterRequest,
-    RequestId, ShardCore, Staged, Watched, WriteError,
+    Acceptors, BatchId, Effect, Event, Fence, HeadScan, PollError, PollId, ReadRow, Receipt, RegisterReply,
+    RegisterRequest, RequestId, ShardCore, Staged, States, Watched, WriteError,
 };
 use actix::dev::channel::channel;
 use actix::prelude::*;
@@ -62,6 +62,8 @@ pub(super) struct ShardActor {
     /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the lane never turns one
     /// away.
     permit: Option<LanePermit>,
+    /// While a chosen proposal is submitted: the replicas that have it already, and its states.
+    chosen: Option<(Acceptors, Arc<States>)>,
 }
 
 /// The sending end of a shard's queue of requests. They are boxed because a channel allocates 32 slots at a time, and a
@@ -282,6 +284,7 @@ impl ShardActor {
                 next_request: RequestId(0),
                 polls: BTreeMap::new(),
                 permit: None,
+                chosen: None,
             };
             ctx.run(actor);
         };
@@ -316,10 +319,12 @@ impl ShardActor {
                 let staged = self.with_rows(items, |core, read| core.stage_merge(wall_now(), &states, read));
                 self.submit(staged, answer, None);
             }
-            ShardRequest::Decided { states, layout, timing, answer } => {
+            ShardRequest::Decided { states, acceptors, layout, timing, answer } => {
                 let staged =
                     self.with_rows(0, |core, read| core.stage_decided(wall_now(), &states, layout, read));
+                self.chosen = acceptors.map(|acceptors| (acceptors, states));
                 self.submit(staged, answer, timing);
+                self.chosen = None;
             }
             ShardRequest::Register { request, is_sole, reply, answer } => {
                 let staged = self.stage_register(&request, is_sole);
@@ -378,7 +383,9 @@ impl ShardActor {
         let snapshot = self.services.store.snapshot()?;
         let shard = self.shard;
         let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
-        self.core.stage_register(wall_now(), request, is_sole, &mut |key| snapshot.stored_item(key), outcome)
+        let read = &mut |key: &ItemKey| snapshot.stored_item(key);
+        let unlisted = HeadScan::new(&snapshot).unlisted(request.heads());
+        self.core.stage_register(wall_now(), request, is_sole, read, outcome, unlisted.as_deref())
     }
 
     fn stage_expiry(&mut self, upto: WallMs, rows: Vec<ScheduleKey>) -> Result<Staged, WriteError> {
@@ -434,7 +441,8 @@ impl ShardActor {
             Effect::SendMerge { batch, peers, states } => {
                 let timing = submitted.and_then(|request| self.requests.get(&request)?.timing.as_ref());
                 let ids = timing.map(|timing| timing.context().ids().clone()).unwrap_or_default();
-                self.sender.send(self.shard, states, batch, peers, &ids, &self.peer_answers);
+                let merge = OutgoingMerge { shard: self.shard, batch, states, chosen: self.chosen.take() };
+                self.sender.send(merge, peers, &ids, &self.peer_answers);
             }
             Effect::Answer { request, outcome } => {
                 if let Some(PendingReply { answer, timing, receipts }) = self.requests.remove(&request) {

@@ -6,7 +6,7 @@
 
 use super::message::{self, MergeAnswer, MergeRequest, Omitted};
 use super::request::{ReplyTo, WriteOutcome};
-use super::{BatchId, States};
+use super::{Acceptors, BatchId, States};
 use actix::{Message, Recipient};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
@@ -35,6 +35,15 @@ pub(super) struct PeerAnswered {
     pub(super) durable: bool,
 }
 
+/// The states of a batch, for the other replicas.
+pub(super) struct OutgoingMerge {
+    pub(super) shard: ShardIndex,
+    pub(super) batch: BatchId,
+    pub(super) states: States,
+    /// If the batch stores a proposal: the replicas that have it, and its states.
+    pub(super) chosen: Option<(Acceptors, Arc<States>)>,
+}
+
 /// Collects what the shards of one thread send, and sends it once the shards that are ready have had their turns.
 pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
@@ -60,7 +69,7 @@ struct PendingMerge {
     ids: CorrelationIds,
     is_durable: bool,
     shard: Arc<Recipient<PeerAnswered>>,
-    /// What to send again if the peer cannot restore a shortened clock.
+    /// What to send again if the peer cannot restore what was left out.
     whole: Option<(ShardIndex, Arc<States>)>,
 }
 
@@ -140,24 +149,25 @@ impl BatchSender {
     /// Queues a merge for the other replicas of a shard.
     pub(super) fn send(
         self: &Rc<Self>,
-        shard: ShardIndex,
-        states: States,
-        batch: BatchId,
+        OutgoingMerge { shard, batch, states, chosen }: OutgoingMerge,
         to: Vec<NodeId>,
         ids: &CorrelationIds,
         address: &Arc<Recipient<PeerAnswered>>,
     ) {
         self.schedule_flush();
         let states = Arc::new(states);
-        // Peers that get the same clock share the bytes.
+        // Peers that get the same form share the bytes.
         let mut body = Bytes::new();
         let mut encoded = None;
         for peer in to {
             let short = self.sender.shorten(peer, shard, &states.clock);
-            let whole = short.is_some().then(|| (shard, Arc::clone(&states)));
-            if encoded.as_ref() != Some(&short) {
-                body = MergeRequest::encode_short(shard, &states, short.clone()).into();
-                encoded = Some(short);
+            let accepted = chosen.as_ref().filter(|(acceptors, _)| acceptors.nodes.contains(&peer));
+            let accepted = accepted.map(|(acceptors, proposed)| (acceptors.id, &**proposed));
+            let whole = (short.is_some() || accepted.is_some()).then(|| (shard, Arc::clone(&states)));
+            let form = Some((short.clone(), accepted.is_some()));
+            if encoded != form {
+                body = MergeRequest::encode_short(shard, &states, short, accepted).into();
+                encoded = form;
             }
             let merge = PendingMerge {
                 batch,
@@ -203,7 +213,7 @@ impl Drop for BatchSender {
     }
 }
 
-/// Sends merges, and repeats those whose shortened clock the peer cannot restore.
+/// Sends merges, and repeats those that the peer cannot restore.
 struct MergeSender {
     peers: Peers,
     unshared: Mutex<BTreeMap<(NodeId, ShardIndex), UnsharedWriters>>,
@@ -239,10 +249,13 @@ impl MergeSender {
             let answers = outcome.ok().and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
             for (mut merge, answer) in merges.into_iter().zip(answers.unwrap_or_default()) {
                 merge.is_durable = answer == MergeAnswer::Stored;
-                if let MergeAnswer::OtherClosedWriters(theirs) = answer {
-                    let sender = Arc::clone(&sender);
-                    runtime.spawn(async move { sender.repeat(merge, theirs) });
-                }
+                let theirs = match answer {
+                    MergeAnswer::OtherClosedWriters(theirs) => Some(theirs),
+                    MergeAnswer::OtherProposal => None,
+                    MergeAnswer::Stored | MergeAnswer::Refused(_) => continue,
+                };
+                let sender = Arc::clone(&sender);
+                runtime.spawn(async move { sender.repeat(merge, theirs) });
             }
         });
         // Merges that cannot be sent are dropped, which reports them to their shards as not durable.
@@ -250,12 +263,17 @@ impl MergeSender {
             .enter(|| self.peers.ask(peer, link, Subsystem::Merge, body, deadline, on_outcome));
     }
 
-    /// Sends a merge once more, with the whole clock, to a peer that has closed `theirs`.
-    fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Vec<WriterId>) {
+    /// Sends a merge once more, whole. The peer may have listed `theirs`, the writer ids that it has closed.
+    fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Option<Vec<WriterId>>) {
         let Some((shard, states)) = merge.whole.take() else { return };
-        let writers = message::unshared(&states.clock, theirs);
-        let unshared = UnsharedWriters { writers, merges_left: UNSHARED_WRITERS_MERGES_MAX };
-        self.unshared.lock().unwrap_or_else(PoisonError::into_inner).insert((merge.peer, shard), unshared);
+        if let Some(theirs) = theirs {
+            let writers = message::unshared(&states.clock, theirs);
+            let unshared = UnsharedWriters { writers, merges_left: UNSHARED_WRITERS_MERGES_MAX };
+            self.unshared
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert((merge.peer, shard), unshared);
+        }
         self.send(merge.peer, MergeRequest::encode(shard, &states).into(), vec![merge]);
     }
 }

@@ -10,7 +10,7 @@
 //! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or
 //!    can no longer be reached.
 
-use super::acceptor::{ReadOutcome, ShardAcceptor, read_for_leader, unless_expected};
+use super::acceptor::{ReadOutcome, ShardAcceptor, read_for_leader};
 use super::changes::{Changes, RecentChanges};
 use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
@@ -497,6 +497,7 @@ impl ShardCore {
     ///
     /// `is_sole` says that the leader is this node, and that its layout has no other replica. This one then counts as complete
     /// even if it has lost data, as it does for reads, and stores a proposal in the commit that accepts it.
+    /// `unlisted` is [`super::HeadScan::unlisted`] for the request's ranges, from the snapshot of `read`.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was promised or accepted. A replica that has lost data refuses until it has the others'
@@ -508,6 +509,7 @@ impl ShardCore {
         is_sole: bool,
         read: ReadRow<'_, '_>,
         read_outcome: ReadOutcome<'_>,
+        unlisted: Option<&[ItemKey]>,
     ) -> Result<(Staged, RegisterReply), WriteError> {
         self.admit_batch()?;
         let status = self.status();
@@ -530,20 +532,34 @@ impl ShardCore {
                 RegisterReply::Finished
             }
             RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
-            RegisterRequest::Prepare { finished, items, ids, .. } => {
-                let bytes_max = self.limits.proposal_bytes_max;
-                let rows = read_for_leader(items, ids, bytes_max, read_outcome, |key, expected| {
-                    // The answer waits for an item that is not committed yet.
+            RegisterRequest::Prepare { finished, items, ids, offer, .. } => {
+                // The answer waits for an item that is not committed yet.
+                let mut uncommitted = |key: &ItemKey| {
                     staged.after = staged.after.max(self.overlay.batch_of(key));
-                    Ok(match &self.uncommitted(key) {
-                        Some(encoded) => unless_expected(&decode_uncommitted(encoded), expected),
-                        None => unless_expected(&read(key)?.unwrap_or_default().item, expected),
+                    self.uncommitted(key)
+                };
+                let bytes_max = self.limits.proposal_bytes_max;
+                let rows = read_for_leader(items, ids, bytes_max, read_outcome, |query| {
+                    Ok(match &uncommitted(&query.key) {
+                        Some(encoded) => query.answer(decode_uncommitted(encoded)),
+                        None => query.answer(read(&query.key)?.unwrap_or_default().item),
                     })
                 })?;
+                // The last take may still be on its way to this disk.
+                let is_deleted =
+                    |key| uncommitted(key).is_some_and(|item| decode_uncommitted(&item).is_tombstone());
+                let has_unlisted_keys = !unlisted.is_some_and(|keys| keys.iter().all(is_deleted));
                 let clock = self.clock.advertised();
                 let finished_time = self.clock.finished();
                 let promise = RegisterPromise::new(register.clone(), *finished, finished_time, rows, clock);
-                RegisterReply::Promised(Box::new(RegisterPromise { is_complete, ..promise }))
+                let promise = RegisterPromise { is_complete, has_unlisted_keys, ..promise };
+                match offer.as_deref().filter(|_| promise.tells_nothing_new(*finished)) {
+                    Some(offer) => {
+                        register.join(offer);
+                        RegisterReply::Accepted { is_complete }
+                    }
+                    None => RegisterReply::Promised(Box::new(promise)),
+                }
             }
         };
         if register != self.acceptor.current() || self.acceptor.is_dirty() {

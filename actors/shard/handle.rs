@@ -1,6 +1,6 @@
 //! The handle through which the rest of the node reaches its shards.
 
-use super::acceptor::{read_for_leader, unless_expected};
+use super::acceptor::read_for_leader;
 use super::actor::{RequestSender, ShardActor, ShardServices};
 use super::batch_sender::BatchSender;
 use super::change_log::ChangeLogs;
@@ -11,9 +11,9 @@ use super::register::Register;
 use super::request::{ReplyTo, ShardRequest, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
-    BatchPart, Changes, Event, ItemState, ItemWrite, PollError, PollId, Quota, QuotaLookup, Receipt,
-    RegisterPromise, RegisterReply, RegisterRequest, Removal, RoundEnd, ShardCore, ShardLimits, States,
-    Transition, UnknownCause, Watched, WriteError, WritePlan,
+    Acceptors, BatchPart, Changes, Event, HeadScan, ItemState, ItemWrite, PollError, PollId, Quota,
+    QuotaLookup, Receipt, RegisterPromise, RegisterReply, RegisterRequest, Removal, RoundEnd, ShardCore,
+    ShardLimits, States, Transition, UnknownCause, Watched, WriteError, WritePlan,
 };
 use actix::ArbiterHandle;
 use rand::Rng;
@@ -452,11 +452,12 @@ impl Shards {
         self.count_client_request();
         self.admit_write(shard, request.segments()).await?;
         match &request {
-            RegisterRequest::Prepare { items, ids, .. } => {
+            RegisterRequest::Prepare { items, ids, heads, .. } => {
                 let fetch = self.fetch(
-                    || (shard, items.clone(), ids.clone()),
-                    |(shard, items, ids), snapshot| {
-                        items.iter().for_each(|(key, _)| _ = snapshot.stored_item(key));
+                    || (shard, items.clone(), ids.clone(), heads.clone()),
+                    |(shard, items, ids, heads), snapshot| {
+                        HeadScan::new(snapshot).unlisted(heads);
+                        items.iter().for_each(|item| _ = snapshot.stored_item(&item.key));
                         ids.iter().for_each(|id| _ = outcomes::lookup(snapshot, *shard, *id));
                     },
                 );
@@ -492,17 +493,20 @@ impl Shards {
         shard: ShardIndex,
         request: &RegisterRequest,
     ) -> Result<Option<RegisterPromise>, StoreError> {
-        let RegisterRequest::Prepare { ballot, finished, items, ids, .. } = request else { return Ok(None) };
-        let register = self.published(shard).register_if_promised(*ballot);
+        let RegisterRequest::Prepare { ballot, finished, items, ids, heads, offer: None, .. } = request
+        else {
+            return Ok(None);
+        };
+        // Only the actor knows that the keys of the last take are about to be deleted.
+        let register = self.published(shard).register_if_promised(*ballot).filter(|_| heads.is_empty());
         let Some(register) = register.filter(|_| request.reads() && self.may_vote(shard)) else {
             return Ok(None);
         };
         let View { snapshot, clock, .. } = self.view(shard, request.segments())?;
         let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
-        let rows =
-            read_for_leader(items, ids, self.inner.limits.proposal_bytes_max, outcome, |key, expected| {
-                Ok(unless_expected(&snapshot.item(key)?.unwrap_or_default(), expected))
-            })?;
+        let rows = read_for_leader(items, ids, self.inner.limits.proposal_bytes_max, outcome, |query| {
+            Ok(query.answer(snapshot.item(&query.key)?.unwrap_or_default()))
+        })?;
         // The replica may have lost rows, or begun to remove them, before the snapshot was taken.
         Ok(self
             .may_vote(shard)
@@ -515,11 +519,13 @@ impl Shards {
         &self,
         shard: ShardIndex,
         states: Arc<States>,
+        acceptors: Option<Acceptors>,
         layout: Layout,
     ) -> Result<(), WriteError> {
         in_memory(self.fetch_states(&states)).await?;
         let timing = TimedWrite::begin();
-        self.commit(shard, |answer| ShardRequest::Decided { states, layout, timing, answer }).await.map(drop)
+        let request = |answer| ShardRequest::Decided { states, acceptors, layout, timing, answer };
+        self.commit(shard, request).await.map(drop)
     }
 
     /// Whether the lane has not answered for [`STALLED_AFTER_MS`].

@@ -4,16 +4,17 @@
 //! body    = postcard(Message)+                          the subsystem's byte precedes it
 //! Merge   = 0 ‖ shard varint ‖ clock ‖ states varint ‖ state* ‖ outcomes
 //! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state* ‖ outcomes    see below
+//! Chosen  = 2 ‖ shard varint ‖ clock ‖ (0 | 1 ‖ omitted[16]) ‖ states varint ‖ state* ‖ proposal id
 //! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
 //! outcomes = [(time varint ‖ hash[16] ‖ len ‖ outcome)] ‖ [(first varint ‖ last varint)]    the latter are forgotten
-//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ count varint ‖ writer varint*)+    one for each message, in their order
+//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ count varint ‖ writer varint* | 3)+    one for each message, in their order
 //! ```
 //!
 //! The order of the variants is the wire format, so new ones are appended. Every length is checked against the
 //! remaining input before anything is allocated. The body is no longer than [`troupe_base::limits::MESSAGE_BYTES_MAX`].
 
-use super::{ItemState, States, WriteError};
+use super::{ItemState, ProposalId, States, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -43,6 +44,14 @@ pub enum Message<'a> {
         states: Vec<WireItemState<'a>>,
         outcomes: Cow<'a, Outcomes>,
     },
+    Chosen {
+        shard: ShardIndex,
+        clock: Context,
+        omitted: Option<Omitted>,
+        #[serde(borrow)]
+        states: Vec<WireItemState<'a>>,
+        proposal: ProposalId,
+    },
 }
 
 /// An [`ItemState`] that borrows from a message.
@@ -64,6 +73,8 @@ pub struct MergeRequest {
     pub states: States,
     /// The digest of the writer ids that the clock omits. The receiver has to restore them before it merges.
     pub omitted: Option<Omitted>,
+    /// The proposal whose values and outcomes the states omit. The receiver has to restore them from its register.
+    pub proposal: Option<ProposalId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -75,6 +86,8 @@ pub enum MergeAnswer {
     /// Nothing was merged, because the omitted writer ids are not those that the replica has closed, which are listed here.
     /// The replica needs the whole clock.
     OtherClosedWriters(Vec<WriterId>),
+    /// Nothing was merged, because the replica's register does not hold the proposal. The replica needs the values.
+    OtherProposal,
 }
 
 /// The bytes are not a message, or the message exceeds its bounds.
@@ -85,27 +98,36 @@ pub struct MalformedMerge;
 impl MergeRequest {
     /// Encodes a merge of `states`, which all belong to `shard`.
     pub fn encode(shard: ShardIndex, states: &States) -> Vec<u8> {
-        MergeRequest::encode_short(shard, states, None)
+        MergeRequest::encode_short(shard, states, None, None)
     }
 
-    /// Like [`MergeRequest::encode`], with `short` in place of the clock if it is given.
+    /// Like [`MergeRequest::encode`], with `short` in place of the clock, and without what the `accepted` proposal has.
     pub(super) fn encode_short(
         shard: ShardIndex,
         states: &States,
         short: Option<(Context, Omitted)>,
+        accepted: Option<(ProposalId, &States)>,
     ) -> Vec<u8> {
-        let wire = states.items.iter().map(|state| WireItemState {
+        let emptied = accepted.map(|(_, proposed)| states.replace_values_of(proposed, |_| &[]));
+        let wire = emptied.as_ref().unwrap_or(&states.items).iter().map(|state| WireItemState {
             bucket: state.partition.bucket,
             partition_key: state.partition.key.as_str(),
             sort_key: state.sort_key.as_str(),
             item: state.encoded(),
         });
         let outcomes = Cow::Borrowed(&states.outcomes);
-        let message = match short {
-            Some((clock, omitted)) => {
+        let message = match (short, accepted) {
+            (short, Some((proposal, _))) => {
+                let (clock, omitted) = short.unzip();
+                let clock = clock.unwrap_or_else(|| states.clock.clone());
+                Message::Chosen { shard, clock, omitted, states: wire.collect(), proposal }
+            }
+            (Some((clock, omitted)), None) => {
                 Message::Short { shard, clock, omitted, states: wire.collect(), outcomes }
             }
-            None => Message::Merge { shard, clock: states.clock.clone(), states: wire.collect(), outcomes },
+            (None, None) => {
+                Message::Merge { shard, clock: states.clock.clone(), states: wire.collect(), outcomes }
+            }
         };
         // Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
         let size = postcard::serialize_with_flavor(&message, postcard::ser_flavors::Size::default());
@@ -135,10 +157,14 @@ impl MergeRequest {
     /// Decodes the first merge in `bytes`, which is a suffix of `body`.
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
         let (message, rest) = postcard::take_from_bytes::<Message<'_>>(bytes).map_err(|_| MalformedMerge)?;
+        let proposal = if let Message::Chosen { proposal, .. } = message { Some(proposal) } else { None };
         let (shard, clock, omitted, states, outcomes) = match message {
             Message::Merge { shard, clock, states, outcomes } => (shard, clock, None, states, outcomes),
             Message::Short { shard, clock, omitted, states, outcomes } => {
                 (shard, clock, Some(omitted), states, outcomes)
+            }
+            Message::Chosen { shard, clock, omitted, states, .. } => {
+                (shard, clock, omitted, states, Cow::default())
             }
         };
         if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_WRITERS_MAX {
@@ -153,10 +179,8 @@ impl MergeRequest {
         };
         let items: Option<Vec<ItemState>> = states.into_iter().map(open).collect();
         let items = items.ok_or(MalformedMerge)?;
-        Ok((
-            MergeRequest { shard, states: States { clock, items, outcomes: outcomes.into_owned() }, omitted },
-            rest,
-        ))
+        let states = States { clock, items, outcomes: outcomes.into_owned() };
+        Ok((MergeRequest { shard, states, omitted, proposal }, rest))
     }
 }
 

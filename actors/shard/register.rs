@@ -12,7 +12,7 @@
 use super::{ItemState, States};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::Arc;
-use troupe_base::ids::ShardIndex;
+use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, LINEAGE_LEADERS_MAX};
 
 /// A Paxos ballot. No two leaders use the same one.
@@ -43,6 +43,13 @@ pub struct Proposal {
     /// The new states of the items with their dots and contexts, and the outcomes of the requests. The clock is empty.
     #[serde(serialize_with = "serialize_states", deserialize_with = "deserialize_states")]
     pub states: Arc<States>,
+}
+
+/// The other replicas to which a leader has sent a proposal. They are not sent its values again when it is stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Acceptors {
+    pub id: ProposalId,
+    pub nodes: Vec<NodeId>,
 }
 
 /// The newest proposal of each of the last leaders, newest first, each under the ballot of its origin. A proposal's

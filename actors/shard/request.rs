@@ -1,8 +1,8 @@
 //! The requests that wait in a shard's queue.
 
 use super::{
-    Changes, Event, ItemWrite, PollError, PollId, Receipt, RegisterReply, RegisterRequest, Removal, States,
-    UnknownCause, Watched, WriteError, WritePlan,
+    Acceptors, Changes, Event, ItemWrite, PollError, PollId, Receipt, RegisterReply, RegisterRequest,
+    Removal, States, UnknownCause, Watched, WriteError, WritePlan,
 };
 use futures_util::task::AtomicWaker;
 use std::pin::Pin;
@@ -36,7 +36,13 @@ pub(super) enum ShardRequest {
     /// Merge what another replica sent, and answer once it is durable.
     Merge { states: States, answer: ReplyTo },
     /// Merge what this node has decided as a leader, and answer once a majority has it.
-    Decided { states: Arc<States>, layout: Layout, timing: Option<TimedWrite>, answer: ReplyTo },
+    Decided {
+        states: Arc<States>,
+        acceptors: Option<Acceptors>,
+        layout: Layout,
+        timing: Option<TimedWrite>,
+        answer: ReplyTo,
+    },
     /// A leader's request to the register. `reply` is valid once `answer` reports success.
     Register {
         request: Box<RegisterRequest>,

@@ -1,7 +1,7 @@
 //! The receiving side of a merge.
 
 use super::message::{self, MergeAnswer, MergeRequest};
-use super::{Shards, States, WriteError};
+use super::{Register, Shards, States, WriteError};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -36,7 +36,7 @@ impl PeerService for MergeServer {
             for merge in merges {
                 let shard = merge.shard;
                 let states = match holds(shard) {
-                    true => with_whole_clock(&shards, merge),
+                    true => restored(&shards, merge),
                     false => Err(MergeAnswer::Refused(WriteError::NotHere)),
                 };
                 refusals.push(states.map(|states| taken.push((shard, states))).err());
@@ -60,9 +60,15 @@ impl PeerService for MergeServer {
     }
 }
 
-/// The states of a merge with the sender's whole clock, or the answer that asks for it.
-fn with_whole_clock(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer> {
-    let MergeRequest { shard, states, omitted } = merge;
+/// The states of a merge with all that the sender has left out, or the answer that asks for it.
+fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer> {
+    let MergeRequest { shard, mut states, omitted, proposal } = merge;
+    if let Some(id) = proposal {
+        let Register { accepted, open, .. } = shards.register(shard);
+        let proposed = open.filter(|_| accepted == id).ok_or(MergeAnswer::OtherProposal)?.states;
+        states.items = states.replace_values_of(&proposed, |value| value);
+        states.outcomes = proposed.outcomes.clone();
+    }
     let Some(omitted) = omitted else { return Ok(states) };
     let own = shards.clock(shard);
     match message::restore(&states.clock, omitted, &own) {

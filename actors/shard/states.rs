@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item};
 use troupe_store::outcomes::Outcomes;
@@ -71,6 +73,24 @@ impl States {
 
     pub(super) fn segments(&self) -> SegmentSet {
         SegmentSet::of(self.items.iter().map(|state| state.partition.hash))
+    }
+
+    /// The items, in which each value that `other` has under the same dot is replaced by a `part` of that one.
+    pub(super) fn replace_values_of(&self, other: &States, part: fn(&[u8]) -> &[u8]) -> Vec<ItemState> {
+        let others: BTreeMap<_, _> =
+            other.items.iter().map(|state| ((state.partition.hash, &state.sort_key), state)).collect();
+        let replace = |state: &ItemState| {
+            let theirs = others.get(&(state.partition.hash, &state.sort_key)).map(|theirs| theirs.item());
+            let theirs: BTreeMap<_, _> = theirs.iter().flat_map(Item::siblings).collect();
+            let mut item = state.item();
+            for (dot, value) in item.siblings_mut() {
+                if let Some((own, theirs)) = value.bytes_mut().zip(theirs.get(&dot).and_then(|v| v.bytes())) {
+                    *own = Cow::Borrowed(part(theirs));
+                }
+            }
+            ItemState { encoded: item.encode().into(), ..state.clone() }
+        };
+        self.items.iter().map(replace).collect()
     }
 
     /// Whether there are outcomes and no items. A full store refuses those, and accepts the outcomes of deletions.

@@ -1,9 +1,10 @@
 //! A range of keys and the direction in which it is read.
 
+use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
 /// Keys between two bounds, in byte order. Bounds are bytes: the successor of a prefix need not be UTF-8.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyRange {
     pub low: Bound<Vec<u8>>,
     pub high: Bound<Vec<u8>>,

@@ -28,6 +28,7 @@ fn stall_in_a_pause(mut reply: impl FnMut(NodeId, &RegisterRequest) -> RegisterR
         peers: NODES[1..].to_vec(),
         leader: 1,
         limits: ShardLimits::default(),
+        may_offer: false,
     };
     let create = ItemOperation {
         sort_key: SortKey::new("key").unwrap(),
@@ -70,6 +71,7 @@ fn a_leader_that_stalls_in_a_pause_hands_over_what_it_has_proposed() {
             items,
             outcomes: Vec::new(),
             clock: Context::empty(),
+            has_unlisted_keys: false,
         };
         if has_proposed { OUTBID } else { RegisterReply::Promised(Box::new(promise)) }
     });

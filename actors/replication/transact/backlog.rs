@@ -4,7 +4,7 @@
 //! backlog remembers the partitions in which items were large.
 
 use super::group::{QueuedTransaction, group_size};
-use super::request::{ItemOperation, Transaction, TransactionBody};
+use super::request::{ItemOperation, Transaction};
 use std::collections::BTreeMap;
 use troupe_base::account::{Account, FairQueue};
 use troupe_base::ids::PartitionHash;
@@ -113,15 +113,13 @@ impl<C> Backlog<C> {
 }
 
 fn items_of(transaction: &Transaction) -> usize {
-    match &transaction.body {
-        TransactionBody::Operations(operations) => operations.len().max(1),
-        TransactionBody::Take(query) => query.items_max.max(1),
-    }
+    (transaction.operations().len() + transaction.takes_max()).max(1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transact::TransactionBody;
     use std::sync::Arc;
     use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
 

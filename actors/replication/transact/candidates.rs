@@ -1,17 +1,23 @@
 //! The candidates of a take: the keys at the head of its range that may have a value.
 //!
-//! A quorum read finds them while the leader decides other transactions. The leader adds the keys that those write, so a
-//! take sees all of an earlier transaction or nothing. It cannot do that for the proposals of another leader, and then the
-//! range is read again.
+//! The leader first lists them from its own replica, and the other replicas of its majority check that they have no others.
+//! If that fails, a quorum read finds them while the leader decides other transactions. The leader adds the keys that those
+//! write, so a take sees all of an earlier transaction or nothing. It cannot do that for the proposals of another leader, and
+//! then the range is read again.
 
-use super::request::TakeKind;
+use super::apply::LeaderTime;
+use super::group::QueuedTransaction;
+use super::request::{TakeKind, TransactionBody};
 use crate::range_read::merge::order;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::ControlFlow;
+use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{PartitionHash, SortKey};
-use troupe_base::limits::TAKE_ITEMS_MAX;
+use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, TAKE_ITEMS_MAX};
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_shard::Register;
+use troupe_shard::{HeadScan, RangeHead, Register};
+use troupe_store::Snapshot;
 use troupe_store::range::KeyRange;
 
 /// Every key that has a value in the first part of a take's range, and some that no longer have one.
@@ -27,13 +33,80 @@ pub struct TakeCandidates {
     has_more: bool,
     /// The time of the newest proposal whose keys are included.
     finished: u64,
+    /// Whether only the leader's replica was read.
+    is_local: bool,
+}
+
+/// Gives the takes of a group that have no candidates those of the leader's `snapshot`, which must be of a complete replica.
+/// The proposals up to the time `finished` must have been finished before it was taken. A take is left without candidates
+/// if its range begins with values that it cannot take, or the group has no room for them.
+pub fn list_candidates(
+    snapshot: &impl Snapshot,
+    requests: &mut [QueuedTransaction],
+    now: LeaderTime,
+    finished: u64,
+) {
+    let mut sources: Vec<(TakeCandidates, usize, Vec<usize>)> = Vec::new();
+    for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.candidates.is_none()) {
+        let TransactionBody::Take(query) = &request.transaction.body else { continue };
+        // The length of a lease does not matter.
+        let kind = match &query.kind {
+            TakeKind::Lease { .. } => TakeKind::Lease { lease_ms: 0 },
+            TakeKind::Delete(_) => query.kind.clone(),
+        };
+        let partition = request.transaction.partition.hash;
+        match sources.iter_mut().find(|(other, ..)| other.partition == partition && other.kind == kind) {
+            Some((_, wanted, takes)) => {
+                *wanted += query.items_max;
+                takes.push(at);
+            }
+            None => sources.push((
+                TakeCandidates::new(partition, kind, now.jobs, finished),
+                query.items_max,
+                vec![at],
+            )),
+        }
+    }
+    let mut scan = HeadScan::new(snapshot);
+    let mut seen = BTreeSet::new();
+    let mut room =
+        CONDITIONAL_ITEMS_MAX.saturating_sub(requests.iter().map(|one| one.items(&mut seen)).sum());
+    for (mut candidates, wanted, takes) in sources {
+        let wanted = wanted.min(room);
+        let mut keys = Vec::new();
+        let mut are_offered = true;
+        let scanned = scan.values(candidates.partition, &candidates.covered, |key, mut item| {
+            item.expire(now.cluster);
+            are_offered = candidates.kind.offers(key.as_str()) && !item.is_tombstone();
+            keys.push(key);
+            if are_offered && keys.len() < wanted {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        if scanned.is_some() && are_offered && keys.len() <= room {
+            room -= keys.len();
+            candidates.add_local(&keys, keys.len() == wanted && wanted > 0);
+            let shared = Arc::new(candidates);
+            takes.into_iter().for_each(|at| requests[at].candidates = Some(Arc::clone(&shared)));
+        }
+    }
 }
 
 impl TakeCandidates {
     /// The candidates of a read that is about to begin. The proposals up to the time `finished` must be finished.
     pub fn new(partition: PartitionHash, kind: TakeKind, now: WallMs, finished: u64) -> TakeCandidates {
         let covered = kind.range_at(now);
-        TakeCandidates { partition, kind, covered, keys: VecDeque::new(), has_more: false, finished }
+        TakeCandidates {
+            partition,
+            kind,
+            covered,
+            keys: VecDeque::new(),
+            has_more: false,
+            finished,
+            is_local: false,
+        }
     }
 
     /// Adds the keys that the read has found, in the order of the range. If the range `has_more`, there is at least one.
@@ -43,6 +116,21 @@ impl TakeCandidates {
             self.end_at(last);
         }
         keys.iter().for_each(|key| self.add(key));
+    }
+
+    /// Like [`TakeCandidates::add_read`], for a read of the leader's replica alone.
+    pub fn add_local(&mut self, keys: &[SortKey], has_more: bool) {
+        self.is_local = true;
+        self.add_read(keys, has_more);
+    }
+
+    /// What the other replicas have to check, if anything.
+    pub(super) fn head(&self) -> Option<RangeHead> {
+        (self.is_local && !is_on(Mutation::TakeTrustsTheLeadersKeys)).then(|| RangeHead {
+            partition: self.partition,
+            range: self.covered.clone(),
+            keys: self.keys.iter().cloned().collect(),
+        })
     }
 
     /// Adds the keys of the proposal in `register`, which is finished, unless a proposal before it is missing.
@@ -69,9 +157,9 @@ impl TakeCandidates {
         self.has_more
     }
 
-    /// Whether they include the keys of all proposals up to the time `finished`.
-    pub(super) fn are_current(&self, finished: u64) -> bool {
-        self.finished >= finished
+    /// Whether they include the keys of all proposals up to the time `finished`, and those of the other replicas.
+    pub(super) fn are_current(&self, finished: u64, others_have_more: bool) -> bool {
+        self.finished >= finished && !(self.is_local && others_have_more)
     }
 
     /// Notes that a transaction has left a value in an item.

@@ -1,7 +1,7 @@
 //! The leader's state machine: it decides one group of transactions.
 //!
 //! This is CASPaxos (Rystsov: "CASPaxos: Replicated State Machines without logs", 2018), in which the register's value
-//! is the newest change and the state lies in the rows. Five rules go beyond the paper:
+//! is the newest change and the state lies in the rows. Six rules go beyond the paper:
 //!
 //! * A proposal is *finished* before the next one is evaluated: chosen, and stored at a majority of each live layout
 //!   version. So the rows of any majority show all earlier conditional writes.
@@ -10,6 +10,8 @@
 //! * A leader keeps its ballot from one group to the next, unless one of its proposals may be open.
 //! * A leader gives no answer before a proposal is finished under its ballot. That voids the open proposals of earlier
 //!   leaders, which would otherwise take effect after answers that did not see them.
+//! * If it and one other replica are a majority, a leader that has kept its ballot evaluates on its own replica alone, and
+//!   *offers* the proposal with its Prepare. The other replica checks it, so the leader accepts it last.
 //! * A leader that is interrupted after it has proposed finds out what became of its proposal, from the [`Lineage`] of
 //!   the newest one. If its own replica fails or stalls, it hands the proposal over to another leader.
 
@@ -25,8 +27,8 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::Context;
 use troupe_control::layout::{Layout, ReplicaSet};
 use troupe_shard::{
-    Lineage, Proposal, ProposalId, Register, RegisterBallot, RegisterPromise, RegisterReply, RegisterRequest,
-    ShardLimits, States, UnknownCause, Verdict, WriteError,
+    Acceptors, Lineage, Proposal, ProposalId, Register, RegisterBallot, RegisterPromise, RegisterReply,
+    RegisterRequest, ShardLimits, States, UnknownCause, Verdict, WriteError,
 };
 
 /// What a leader remembers from one group to the next. It may be forgotten at any time.
@@ -74,6 +76,8 @@ pub struct DecisionPlan {
     pub leader: u64,
     /// The limits on items and proposals.
     pub limits: ShardLimits,
+    /// Whether an offer is likely to be quicker than Prepare and Accept. It takes a round trip less, and one more commit in a row.
+    pub may_offer: bool,
 }
 
 /// Identifies a phase within one decision. A reply to an earlier phase is ignored.
@@ -121,7 +125,7 @@ pub enum Effect {
         request: RegisterRequest,
     },
     /// Have this node's shard merge the states and replicate them to a majority of each live version.
-    Store(PhaseId, Arc<States>),
+    Store(PhaseId, Arc<States>, Option<Acceptors>),
     /// Have another leader [settle](Decision::settle) the open proposal of this register.
     HandOver(Box<Register>),
     /// Wait until another leader can have finished a group, and then for a random time below this many milliseconds.
@@ -147,6 +151,8 @@ pub struct Decision {
     votes: BTreeMap<NodeId, Vote>,
     /// Whether this phase asks all replicas, and not only as many as its quorum needs.
     asks_all: bool,
+    /// Whether the Prepare of this phase offers the doubted proposal.
+    is_offering: bool,
     /// The outcomes of the evaluated group, from the moment when it may take effect.
     evaluation: Option<Vec<RequestOutcome>>,
     /// A register that holds the proposal whose fate the decision has to find out: the group's, or one to be settled.
@@ -177,10 +183,9 @@ enum Phase {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Vote {
     Asked,
-    /// The replica promised or accepted. `sent_states` is false if it confirmed hashes instead.
+    /// The replica promised or accepted.
     Granted {
         is_complete: bool,
-        sent_states: bool,
     },
     Failed,
 }
@@ -203,7 +208,7 @@ impl Decision {
     }
 
     /// Like [`Decision::start`] without requests, but also finds out what became of the open proposal of `register`,
-    /// which another node has sent. If nothing outranks the proposal, it takes effect. See [`Decision::verdict`].
+    /// which another node has sent. Afterwards it is finished or void. See [`Decision::verdict`].
     pub fn settle(mut term: LeaderTerm, plan: DecisionPlan, register: Register) -> (Decision, Vec<Effect>) {
         term.ballot = term.ballot.filter(|ballot| *ballot >= register.accepted.ballot);
         term.round = term.round.max(register.accepted.ballot.round);
@@ -228,6 +233,7 @@ impl Decision {
             phase_id: PhaseId::default(),
             votes: BTreeMap::new(),
             asks_all: false,
+            is_offering: false,
             evaluation: None,
             doubted,
             verdict: None,
@@ -265,7 +271,9 @@ impl Decision {
                 self.fail(WriteError::Overloaded, &mut effects);
             }
             Event::Superseded
-                if matches!(self.phase, Phase::Prepare { .. } | Phase::Pause) && !self.has_yielded =>
+                if matches!(self.phase, Phase::Prepare { .. } | Phase::Pause)
+                    && !self.is_offering
+                    && !self.has_yielded =>
             {
                 self.has_yielded = true;
                 // The ballots of the leader that takes over are no reason to pause once that one has gone again.
@@ -362,9 +370,7 @@ impl Decision {
     fn prepare(&mut self, effects: &mut Vec<Effect>) {
         let LeaderTerm { finished, lineage, .. } = self.term;
         let mut newest = Register { accepted: finished, lineage, ..Register::default() };
-        // A replica that is not asked may have accepted it. So it is either proposed again, or outranked for good.
-        if let Some(doubted) = self.doubted.as_ref().filter(|_| !is_on(Mutation::UnseenProposalTakenForVoid))
-        {
+        if let Some(doubted) = self.doubted.as_ref().filter(|_| is_on(Mutation::UnreportedProposalAdopted)) {
             newest.join(doubted);
         }
         self.enter(Phase::Prepare { items: MergedItems::default(), newest, newest_time: 0 });
@@ -386,6 +392,48 @@ impl Decision {
         self.ask_peers_early(effects);
     }
 
+    /// Evaluates the group on the promise of this node's replica, if that of one other replica is all that is missing. The
+    /// other one accepts the proposal only if its promise would have led to the same one.
+    fn offer(&mut self, now: LeaderTime, effects: &mut Vec<Effect>) {
+        let Phase::Prepare { items, newest, newest_time } = &self.phase else { return };
+        let is_pair = matches!(self.plan.layout.write_sets(self.plan.shard), [set] if set.majority() == 2)
+            || is_on(Mutation::OfferCheckedByAMinority);
+        let is_settled = self.term.ballot == Some(self.ballot)
+            && newest.accepted == self.term.finished
+            && self.doubted.is_none();
+        let is_worthwhile = self.plan.may_offer && !self.term.was_refused && self.group.writes();
+        if !(is_pair && is_settled && is_worthwhile) || self.plan.peers.is_empty() {
+            return;
+        }
+        let evaluation = self.evaluation_of(now, items, *newest_time);
+        if evaluation.time.is_none() {
+            return;
+        }
+        self.adopt(evaluation);
+        self.is_offering = true;
+        self.term.ballot = None;
+        if let Some(Register { accepted, open: Some(proposal), lineage, .. }) =
+            self.doubted.clone().filter(|_| is_on(Mutation::OfferAcceptedByTheLeaderFirst))
+        {
+            let request = RegisterRequest::Accept { id: accepted, proposal, lineage };
+            effects.push(Effect::Ask { phase: PhaseId::default(), node: self.plan.node, request });
+        }
+    }
+
+    /// Another replica has checked and accepted the offer. It is chosen once this node's replica accepts it too.
+    fn offer_accepted(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
+        let Some(offer) = self.doubted.clone() else { return };
+        if is_on(Mutation::OfferChosenWithoutTheLeader) {
+            return self.store(states_of(&offer), Some(offer), effects);
+        }
+        let mut votes = std::mem::take(&mut self.votes);
+        votes.remove(&self.plan.node);
+        votes.insert(node, Vote::Granted { is_complete: true });
+        self.enter(Phase::Accept(offer));
+        self.votes = votes;
+        self.ask(self.plan.node, effects);
+    }
+
     /// Lets the other replicas commit a proposal at the same time as this node's own. If that one then refuses, the
     /// proposal has to be handed over, so a leader that was refused lately waits for it.
     fn ask_peers_early(&mut self, effects: &mut Vec<Effect>) {
@@ -399,14 +447,17 @@ impl Decision {
         self.phase = phase;
         self.phase_id = PhaseId(self.phase_id.0 + 1);
         self.asks_all = false;
+        self.is_offering = false;
         self.votes.clear();
     }
 
     fn ask(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
         let request = match &self.phase {
             Phase::Prepare { items, .. } => {
-                let items =
-                    if node == self.plan.node { self.group.keys() } else { self.group.keys_of(items) };
+                let (items, heads) = match node == self.plan.node {
+                    true => (self.group.queries(), Vec::new()),
+                    false => (self.group.queries_of(items), self.group.heads()),
+                };
                 let LeaderTerm { finished, lineage, .. } = self.term;
                 RegisterRequest::Prepare {
                     ballot: self.ballot,
@@ -414,6 +465,8 @@ impl Decision {
                     lineage,
                     items,
                     ids: self.group.ids(),
+                    heads,
+                    offer: self.doubted.as_ref().filter(|_| self.is_offering).cloned().map(Box::new),
                 }
             }
             Phase::Accept(Register { accepted, open: Some(proposal), lineage, .. }) => {
@@ -434,17 +487,8 @@ impl Decision {
         effects: &mut Vec<Effect>,
     ) {
         let is_own = node == self.plan.node;
-        let did_nothing = match &reply {
-            Ok(reply) => matches!(reply, RegisterReply::Rejected(_)),
-            Err(error) => error.is_certainly_not_stored(),
-        };
-        let is_only_asked = is_own && (self.votes.len() == 1 || is_on(Mutation::SentProposalWithdrawn));
-        let is_new = self.doubted.as_ref().is_some_and(|doubted| doubted.accepted.ballot == self.ballot);
-        if is_only_asked && did_nothing && is_new && self.is_in_doubt() {
-            // No other replica has received the proposal.
-            self.evaluation = None;
-            self.doubted = None;
-        }
+        let was_offering = self.is_offering;
+        self.withdraw_if_declined(is_own, &reply);
         let was_current = self.term.is_current;
         self.term.is_current = was_current || (!is_own && reply.is_ok());
         let vote = match (reply, &self.phase) {
@@ -467,12 +511,22 @@ impl Decision {
                 self.term.was_refused = true;
                 return self.fail(error, effects);
             }
-            (Ok(RegisterReply::Promised(promise)), Phase::Prepare { .. }) => self.promised(is_own, &promise),
+            (Ok(RegisterReply::Accepted { is_complete: true }), _) if self.is_offering => {
+                return self.offer_accepted(node, effects);
+            }
+            // The other replica may still accept the offer, so no other proposal can have this ballot.
+            (Ok(_), _) if self.is_offering => return self.retry(effects),
+            // A full disk still promises.
+            (Err(WriteError::InsufficientStorage(_)), _) if was_offering && !self.is_offering => {
+                self.votes.remove(&node);
+                return self.advance(now, effects);
+            }
+            (Ok(RegisterReply::Promised(promise)), Phase::Prepare { .. }) => self.promised(node, &promise),
             (Ok(RegisterReply::Accepted { is_complete }), Phase::Accept(register)) => {
                 // A full disk still accepts deletions.
                 let grows = register.open.as_ref().is_some_and(Proposal::grows);
                 self.term.was_refused = self.term.was_refused && !(is_own && grows);
-                Some(Vote::Granted { is_complete, sent_states: true })
+                Some(Vote::Granted { is_complete })
             }
             (Ok(RegisterReply::Finished), Phase::Accept(register)) if is_own => {
                 self.enter(Phase::Store(Some(register.clone())));
@@ -481,23 +535,47 @@ impl Decision {
             (Ok(_) | Err(_), _) => None,
         };
         self.votes.insert(node, vote.unwrap_or(Vote::Failed));
+        if is_own && vote == Some(Vote::Granted { is_complete: true }) {
+            self.offer(now, effects);
+        }
         self.advance(now, effects);
     }
 
+    /// Forgets a new proposal if the only replica that has received it has not accepted it.
+    fn withdraw_if_declined(&mut self, is_own: bool, reply: &Result<RegisterReply, WriteError>) {
+        let is_declined = match reply {
+            Ok(RegisterReply::Rejected(_)) => true,
+            Ok(RegisterReply::Promised(_)) => self.is_offering,
+            Ok(RegisterReply::Accepted { .. } | RegisterReply::Finished) => false,
+            Err(error) => error.is_certainly_not_stored(),
+        };
+        let is_only_asked = match self.is_offering {
+            true => self.votes.len() == 2 || is_on(Mutation::SentOfferWithdrawn),
+            false => is_own && (self.votes.len() == 1 || is_on(Mutation::SentProposalWithdrawn)),
+        };
+        let is_new = self.doubted.as_ref().is_some_and(|doubted| doubted.accepted.ballot == self.ballot);
+        if is_only_asked && is_declined && is_new && self.is_in_doubt() {
+            self.evaluation = None;
+            self.doubted = None;
+            if std::mem::take(&mut self.is_offering) {
+                self.term.ballot = Some(self.ballot);
+            }
+        }
+    }
+
     /// Records a promise. `None` if it is malformed.
-    fn promised(&mut self, is_own: bool, promise: &RegisterPromise) -> Option<Vote> {
+    fn promised(&mut self, node: NodeId, promise: &RegisterPromise) -> Option<Vote> {
         let Phase::Prepare { items, newest, newest_time } = &mut self.phase else { return None };
         if let Some(newer) = &promise.newer {
             newer.is_of(self.plan.shard).then(|| newest.join(newer))?;
         }
         *newest_time = promise.newest_time.max(*newest_time);
-        match is_own {
+        match node == self.plan.node {
             true => *items = MergedItems::new(promise)?,
             false if is_on(Mutation::ConditionCheckedAtTheLeaderOnly) => {}
-            false => items.merge(promise)?,
+            false => items.merge(node, promise)?,
         }
-        let sent_states = promise.items.iter().all(Option::is_some);
-        Some(Vote::Granted { is_complete: promise.is_complete, sent_states })
+        Some(Vote::Granted { is_complete: promise.is_complete })
     }
 
     /// Asks as many replicas as the phase still needs, and ends it once each replica set has a majority.
@@ -507,8 +585,10 @@ impl Decision {
             Some(Vote::Asked) => return,
             Some(Vote::Failed) | None => return self.fail(WriteError::NoCoordinator, effects),
         }
-        if matches!(&self.phase, Phase::Prepare { items, .. } if items.differ()) {
-            self.votes.retain(|_, vote| !matches!(vote, Vote::Granted { sent_states: false, .. }));
+        if let Phase::Prepare { items, .. } = &mut self.phase {
+            for unsure in items.take_unsure() {
+                self.votes.retain(|node, vote| *node != unsure || !matches!(vote, Vote::Granted { .. }));
+            }
         }
         let layout = self.plan.layout.clone();
         let mut sets = layout.write_sets(self.plan.shard);
@@ -520,17 +600,11 @@ impl Decision {
             let is_read = set.nodes == layout.read_set(self.plan.shard).nodes;
             let (granted, asked) = self.recruit(set, is_read, effects);
             if granted + asked < set.majority() {
-                return match self.phase {
-                    // The proposal may be chosen. A new ballot finds out, if the replicas answer it.
-                    Phase::Accept(..) => self.retry(effects),
-                    Phase::Prepare { .. }
-                    | Phase::Store(_)
-                    | Phase::HandOver(_)
-                    | Phase::Pause
-                    | Phase::Done => {
-                        self.fail(WriteError::NoCoordinator, effects);
-                    }
-                };
+                // The proposal may be accepted. A new ballot finds out, if the replicas answer it.
+                if matches!(self.phase, Phase::Accept(..)) || self.is_offering {
+                    return self.retry(effects);
+                }
+                return self.fail(WriteError::NoCoordinator, effects);
             }
             is_reached &= granted >= set.majority();
         }
@@ -587,6 +661,9 @@ impl Decision {
         if is_on(Mutation::OpenProposalIgnored) {
             newest.open = None;
         }
+        if let Some(outranking) = self.outranking(&newest, newest_time) {
+            return self.propose(outranking, effects);
+        }
         if !self.is_doubted(&newest)
             && let Some(doubted) = &self.doubted
             && let Some(origin) = doubted.origin()
@@ -628,6 +705,22 @@ impl Decision {
         }
     }
 
+    /// An empty proposal, if nothing that the majority has reported outranks the doubted one. A replica that was not asked may
+    /// have accepted that one. It cannot simply be proposed again, because it may be an offer that no replica has checked.
+    fn outranking(&self, newest: &Register, newest_time: u64) -> Option<Register> {
+        let doubted = self.doubted.as_ref()?.accepted;
+        if newest.open.is_some() || newest.accepted >= doubted || is_on(Mutation::UnseenProposalTakenForVoid)
+        {
+            return None;
+        }
+        let previous = newest.accepted.time;
+        let time = newest_time.max(previous).max(doubted.time).saturating_add(1);
+        let open = Some(Proposal { origin: self.ballot, previous, states: Arc::default() });
+        // It stays out of the lineage, where it would displace the record by which the doubted one is known to be void.
+        let accepted = ProposalId { ballot: self.ballot, time };
+        Some(Register { promised: self.ballot, accepted, open, lineage: newest.lineage })
+    }
+
     fn evaluate(
         &mut self,
         now: LeaderTime,
@@ -635,37 +728,52 @@ impl Decision {
         newest_time: u64,
         effects: &mut Vec<Effect>,
     ) {
-        let previous = self.term.finished.time;
+        let evaluation = self.evaluation_of(now, items, newest_time);
+        if evaluation.time.is_none() && evaluation.states.is_empty() {
+            return self.finish(evaluation.outcomes, effects);
+        }
+        let states = self.adopt(evaluation);
+        match self.doubted.clone() {
+            Some(register) => self.propose(register, effects),
+            None => self.store(states, None, effects),
+        }
+    }
+
+    fn evaluation_of(&self, now: LeaderTime, items: &MergedItems, newest_time: u64) -> Evaluation {
         debug_assert!(self.evaluation.is_none(), "a group is evaluated again only once its proposal is void");
         debug_assert_eq!(self.term.ballot, Some(self.ballot), "a majority has promised the ballot");
         let may_have_rival = self.term.finished.ballot != self.ballot
             && !self.plan.layout.is_sole_holder(self.plan.node, self.plan.shard)
             && !is_on(Mutation::AnsweredBeforeTheFirstProposal);
-        let predecessor = Predecessor { time: previous, newest_time, may_have_rival };
-        let Evaluation { outcomes, states, recorded, time } =
-            self.group.evaluate(items, predecessor, now, self.plan.limits);
-        if time.is_none() && states.is_empty() {
-            return self.finish(outcomes, effects);
-        }
+        let predecessor = Predecessor { time: self.term.finished.time, newest_time, may_have_rival };
+        self.group.evaluate(items, predecessor, now, self.plan.limits)
+    }
+
+    /// Keeps the outcomes of an evaluation, makes its proposal the doubted one if it needs any, and returns its states.
+    fn adopt(&mut self, Evaluation { outcomes, states, recorded, time }: Evaluation) -> Arc<States> {
         self.evaluation = Some(outcomes);
         // The contexts are in the states.
         let states = Arc::new(States { clock: Context::empty(), items: states, outcomes: recorded });
-        let Some(time) = time else { return self.store(states, None, effects) };
-        debug_assert!(time > previous, "times ascend from one proposal to the next");
-        let id = ProposalId { ballot: self.ballot, time };
-        let open = Some(Proposal { origin: id.ballot, previous, states });
-        let register =
-            Register { promised: id.ballot, accepted: id, open, lineage: self.term.lineage.followed_by(id) };
-        self.doubted = Some(register.clone());
-        self.propose(register, effects);
+        let previous = self.term.finished.time;
+        self.doubted = time.map(|time| {
+            debug_assert!(time > previous, "times ascend from one proposal to the next");
+            let id = ProposalId { ballot: self.ballot, time };
+            let open = Some(Proposal { origin: id.ballot, previous, states: Arc::clone(&states) });
+            Register { promised: id.ballot, accepted: id, open, lineage: self.term.lineage.followed_by(id) }
+        });
+        states
     }
 
     fn store(&mut self, states: Arc<States>, chosen: Option<Register>, effects: &mut Vec<Effect>) {
         let answers_early = is_on(Mutation::AnsweredBeforeTheStore)
             && self.evaluation.is_some()
             && chosen.as_ref().is_none_or(|chosen| self.is_doubted(chosen));
+        let asked =
+            self.votes.iter().filter(|(node, vote)| **node != self.plan.node && **vote != Vote::Failed);
+        let nodes = asked.map(|(node, _)| *node).collect();
+        let acceptors = chosen.as_ref().map(|chosen| Acceptors { id: chosen.accepted, nodes });
         self.enter(Phase::Store(chosen));
-        effects.push(Effect::Store(self.phase_id, states));
+        effects.push(Effect::Store(self.phase_id, states, acceptors));
         if answers_early {
             self.stored(Ok(()), effects);
         }

@@ -15,11 +15,11 @@ use crate::range_read::cursor::weight;
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use troupe_base::ids::{ItemKey, Partition, SortKey, WriterId};
+use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item};
-use troupe_shard::{ItemState, Quota, RegisterPromise, ShardLimits, WriteError};
+use troupe_shard::{ItemQuery, ItemState, Quota, RangeHead, RegisterPromise, ShardLimits, WriteError};
 use troupe_store::outcomes::{KnownOutcome, Outcomes, TransactionId};
 
 /// A transaction in the leader's queue, with what the shell has found out for it.
@@ -39,13 +39,17 @@ pub struct QueuedTransaction {
 pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usize {
     let mut requests = 0;
     let mut items = 0;
+    let mut taken = 0;
     let mut bytes = 0;
     let mut seen = BTreeSet::new();
     for request in queue {
         let operations = request.transaction.operations();
-        items += operations.len() + request.new_candidates(&mut seen).map_or(0, |new| new.keys().len());
+        items += request.items(&mut seen);
+        // Takes that have no candidates yet share the room that is left.
+        taken = taken.max(if request.candidates.is_none() { request.transaction.takes_max() } else { 0 });
         bytes += operations.iter().map(ItemOperation::value_bytes).sum::<usize>();
-        let is_full = items.max(requests + 1) > CONDITIONAL_ITEMS_MAX || bytes > CONDITIONAL_GROUP_BYTES_MAX;
+        let is_full =
+            (items + taken).max(requests + 1) > CONDITIONAL_ITEMS_MAX || bytes > CONDITIONAL_GROUP_BYTES_MAX;
         if requests > 0 && is_full {
             break;
         }
@@ -74,6 +78,8 @@ pub(super) struct MergedItems {
     own_clock: Context,
     /// In the order of [`Group::ids`].
     outcomes: Vec<KnownOutcome>,
+    /// Whether a replica may have values that [`Group::heads`] lack.
+    has_unlisted_keys: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -82,6 +88,8 @@ struct MergedItem {
     own_hash: u64,
     /// Whether a replica has reported another state than the leader's own. `state` is filled then.
     differs: bool,
+    /// The replicas that have only confirmed `own_hash`.
+    confirmed_by: Vec<NodeId>,
 }
 
 /// What the leader knows of the proposals before a group.
@@ -134,6 +142,11 @@ impl QueuedTransaction {
         self.candidates.as_ref().filter(|shared| seen.insert(Arc::as_ptr(shared))).map(|shared| &**shared)
     }
 
+    /// How many items it adds to a group, at most.
+    pub(super) fn items(&self, seen: &mut BTreeSet<CandidatesId>) -> usize {
+        self.transaction.operations().len() + self.new_candidates(seen).map_or(0, |new| new.keys().len())
+    }
+
     fn key(&self, sort_key: &SortKey) -> ItemKey {
         ItemKey { partition: self.transaction.partition.hash, sort_key: sort_key.clone() }
     }
@@ -144,22 +157,27 @@ impl MergedItems {
     pub(super) fn new(own: &RegisterPromise) -> Option<MergedItems> {
         let item = |encoded: &Option<ByteBuf>| {
             let state = Item::decode(encoded.as_ref()?)?.into_owned();
-            Some(MergedItem { own_hash: state.state_hash(), state, differs: false })
+            Some(MergedItem { own_hash: state.state_hash(), state, differs: false, confirmed_by: Vec::new() })
         };
         let items = own.items.iter().map(item).collect::<Option<_>>()?;
-        Some(MergedItems { items, own_clock: own.clock.clone(), outcomes: own.outcomes.clone() })
+        let outcomes = own.outcomes.clone();
+        Some(MergedItems { items, own_clock: own.clock.clone(), outcomes, has_unlisted_keys: false })
     }
 
     /// Merges another replica's reply, and drops what it had no room for. `None` if its promise is malformed.
-    pub(super) fn merge(&mut self, theirs: &RegisterPromise) -> Option<()> {
+    pub(super) fn merge(&mut self, node: NodeId, theirs: &RegisterPromise) -> Option<()> {
         if theirs.items.is_empty() != self.items.is_empty()
             || theirs.outcomes.is_empty() != self.outcomes.is_empty()
         {
             return None;
         }
+        self.has_unlisted_keys |= theirs.has_unlisted_keys;
         self.items.truncate(theirs.items.len());
         for (item, encoded) in self.items.iter_mut().zip(&theirs.items) {
-            let Some(encoded) = encoded else { continue };
+            let Some(encoded) = encoded else {
+                item.confirmed_by.push(node);
+                continue;
+            };
             let mut state = Item::decode(encoded)?.into_owned();
             item.differs |= state.state_hash() != item.own_hash;
             state.fill(&theirs.clock);
@@ -179,9 +197,10 @@ impl MergedItems {
         Some(())
     }
 
-    /// Whether any replica has reported another state than the leader's own.
-    pub(super) fn differ(&self) -> bool {
-        self.items.iter().any(|item| item.differs)
+    /// Takes the replicas that have to be asked again, because they have only confirmed the hash of an item that differs.
+    /// That does not show whether their clocks cover the value on which the others differ.
+    pub(super) fn take_unsure(&mut self) -> impl Iterator<Item = NodeId> {
+        self.items.iter_mut().filter(|item| item.differs).flat_map(|item| item.confirmed_by.drain(..))
     }
 
     /// The newest time of the register that has left a trace in them.
@@ -227,16 +246,31 @@ impl Group {
     }
 
     /// All items, for the leader's own replica.
-    pub(super) fn keys(&self) -> Vec<(ItemKey, Option<u64>)> {
-        self.items.iter().map(|(_, key)| (key.clone(), None)).collect()
+    pub(super) fn queries(&self) -> Vec<ItemQuery> {
+        let query =
+            |(_, key): &(_, ItemKey)| ItemQuery { key: key.clone(), hash: None, known: Context::empty() };
+        self.items.iter().map(query).collect()
     }
 
-    /// The items in `merged`, for another replica. Once an item differs, every replica has to send its states: equal
-    /// hashes do not show that a replica's clock covers the value on which the others differ.
-    pub(super) fn keys_of(&self, merged: &MergedItems) -> Vec<(ItemKey, Option<u64>)> {
-        let items = self.items.iter().zip(&merged.items);
-        let expects_hashes = !merged.differ();
-        items.map(|((_, key), item)| (key.clone(), expects_hashes.then_some(item.own_hash))).collect()
+    /// The items in `merged`, for another replica. Once an item differs, every replica has to send its state.
+    pub(super) fn queries_of(&self, merged: &MergedItems) -> Vec<ItemQuery> {
+        let query = |((_, key), item): (&(_, ItemKey), &MergedItem)| ItemQuery {
+            key: key.clone(),
+            hash: (!item.differs).then_some(item.own_hash),
+            known: item.state.token_context(),
+        };
+        self.items.iter().zip(&merged.items).map(query).collect()
+    }
+
+    /// The candidates that another replica has to check.
+    pub(super) fn heads(&self) -> Vec<RangeHead> {
+        let mut seen = BTreeSet::new();
+        self.requests.iter().filter_map(|request| request.new_candidates(&mut seen)?.head()).collect()
+    }
+
+    /// Whether a request may change an item.
+    pub(super) fn writes(&self) -> bool {
+        self.requests.iter().any(|request| request.transaction.writes())
     }
 
     /// The bytes of the items in a promise, for each request. An item counts for the first request that names it.
@@ -273,7 +307,7 @@ impl Group {
         let recorded = BTreeMap::new();
         let mut candidates = BTreeMap::new();
         for shared in self.requests.iter().filter_map(|request| request.candidates.as_ref()) {
-            if shared.are_current(finished) {
+            if shared.are_current(finished, merged.has_unlisted_keys) {
                 candidates.entry(Arc::as_ptr(shared)).or_insert_with(|| TakeCandidates::clone(shared));
             }
         }

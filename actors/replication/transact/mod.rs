@@ -1,6 +1,7 @@
 //! Transactions, which include conditional writes and takes: Paxos over one register for each shard.
 //!
 //! ```text
+//!                      ┌─▶ evaluate on the own replica ─▶ offer to another one ───┐
 //! route ─▶ queue ─▶ Prepare: promise; read items and outcomes ─▶ evaluate ─▶ Accept ─▶ Store ─▶ answers
 //!   │        ▲          ▲            │ another leader's proposal is open
 //!   └▶ take ─┘          └─ Store ◀─ Accept
@@ -32,7 +33,7 @@ pub(super) mod shell;
 pub(super) mod take;
 
 pub use apply::LeaderTime;
-pub use candidates::TakeCandidates;
+pub use candidates::{TakeCandidates, list_candidates};
 pub use group::{QueuedTransaction, group_size};
 pub use request::{
     Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, TakeKind, TakeQuery,

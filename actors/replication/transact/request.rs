@@ -152,6 +152,11 @@ impl Transaction {
         if let TransactionBody::Operations(operations) = &self.body { operations } else { &[] }
     }
 
+    /// The most items that it takes; 0 unless it is a take.
+    pub(super) fn takes_max(&self) -> usize {
+        if let TransactionBody::Take(query) = &self.body { query.items_max } else { 0 }
+    }
+
     /// The multiple of a quota that it may fill: more than one if it only moves or takes items.
     pub(crate) fn quota_factor(&self) -> u64 {
         let is_move = |one: &ItemOperation| matches!(one.action, Some(ItemAction::Requeue { .. }));

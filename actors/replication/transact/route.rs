@@ -95,18 +95,22 @@ impl TransactionRouter<'_> {
         } else if router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays) {
             return Err(WriteError::Overloaded);
         }
-        let answered = match &transaction.body {
-            TransactionBody::Operations(_) => {
-                enqueue(router, self.leaders, RequestOrigin::current(), transaction, None, waits_for_disk)
-            }
-            TransactionBody::Take(query) => {
-                self.takes.enqueue(router, self.leaders, transaction, query, waits_for_disk)?
+        let decided = async {
+            let stopping = || Err(WriteError::Unknown(UnknownCause::Stopping));
+            let answered =
+                enqueue(router, self.leaders, RequestOrigin::current(), transaction, None, waits_for_disk);
+            match (answered.await.unwrap_or_else(|_| stopping()), &transaction.body) {
+                // The candidates of the leader's own replica were not enough.
+                (Err(WriteError::Contended), TransactionBody::Take(query)) => {
+                    let answered =
+                        self.takes.enqueue(router, self.leaders, transaction, query, waits_for_disk)?;
+                    answered.await.unwrap_or_else(|_| stopping())
+                }
+                (outcome, _) => outcome,
             }
         };
-        match wait_for_peers(&**router.peers(), Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
-            Some(outcome) => outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping))),
-            None => Err(WriteError::Unknown(UnknownCause::Replicas)),
-        }
+        let outcome = wait_for_peers(&**router.peers(), Duration::from_secs(WRITE_TIMEOUT_S), decided).await;
+        outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Replicas)))
     }
 
     async fn admit(self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {

@@ -2,7 +2,7 @@
 
 use super::apply::LeaderTime;
 use super::backlog::{Backlog, BacklogEntry};
-use super::candidates::TakeCandidates;
+use super::candidates::{TakeCandidates, list_candidates};
 use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
 use super::group::QueuedTransaction;
 use super::outcomes::{OutcomeAccount, OutcomeBudget};
@@ -16,25 +16,28 @@ use futures_util::stream::FuturesUnordered;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, RwLock, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
-    CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OUTCOME_PART_BYTES, PROPOSAL_IDLE_MS,
-    PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS,
-    TAKEOVER_MS_MAX, TAKEOVER_PHASES,
+    CONDITIONAL_PAUSES_MS, CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OFFER_DELAY_US_MAX,
+    OUTCOME_PART_BYTES, PROPOSAL_BYTES_PER_MS, PROPOSAL_IDLE_MS, PROPOSAL_KEPT_BYTES_MAX,
+    PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS, STALLED_AFTER_MS,
+    TAKEOVER_MS_MAX, TAKEOVER_PHASES, VOTE_WAIT_MS,
 };
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_control::layout::Layout;
 use troupe_shard::{
-    ProposalId, Quota, Register, RegisterReply, RegisterRequest, UnknownCause, Verdict, WriteError,
+    Proposal, ProposalId, Quota, Register, RegisterReply, RegisterRequest, UnknownCause, Verdict, WriteError,
 };
+use troupe_store::segments::SegmentSet;
 use troupe_transport::{Link, Subsystem};
 
 /// The queues of the shards that this node leads. Clones share them.
@@ -50,6 +53,10 @@ struct Leadership {
     job_time: Mutex<WallMs>,
     /// Each decision holds it for reading. A node that stops takes it for writing, for good.
     leading: RwLock<()>,
+    /// How long this node's replicas take to accept a proposal, unless they are busy.
+    commit_us: AtomicU64,
+    /// Until when leaders wait for this node to vote. It is set when the first one finds that the node does not.
+    vote_awaited_until: OnceLock<Instant>,
 }
 
 /// How fast the decisions of one shard have been lately.
@@ -86,7 +93,7 @@ struct LeaderQueue {
     /// The time of the newest finished proposal that they can have followed.
     finished_time: u64,
     pace: Pace,
-    /// How often this node has found itself to be the first leader within reach.
+    /// How often this node has found itself to be the first leader within reach, or has paused for a rival.
     times_first: u64,
 }
 
@@ -138,6 +145,8 @@ impl Default for LeaderQueues {
             started,
             job_time: Mutex::new(WallMs(0)),
             leading: RwLock::default(),
+            commit_us: AtomicU64::new(0),
+            vote_awaited_until: OnceLock::new(),
         }))
     }
 }
@@ -161,6 +170,20 @@ impl LeaderQueues {
             *last = now;
         }
         *last
+    }
+
+    fn leader_time(&self, router: &Router) -> LeaderTime {
+        let time = router.shards().time();
+        let cluster = time.now();
+        LeaderTime { wall: time.corrected(), cluster, jobs: self.job_time_at(cluster) }
+    }
+
+    /// The estimate follows a quicker commit at once, and slower ones gradually.
+    fn note_commit(&self, took: Duration) {
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let before_us = self.0.commit_us.load(Ordering::Relaxed);
+        let raised_us = before_us + took_us.saturating_sub(before_us) / 32;
+        self.0.commit_us.store(took_us.min(raised_us), Ordering::Relaxed);
     }
 
     /// Empty candidates for a read at `now`, which must begin after this call.
@@ -226,14 +249,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Settles the open proposal of another node's register, with this node as the leader. `None` if it cannot. With an
-/// empty register, it only finishes whatever is open.
+/// Settles the open proposal of a register for the node `from`. This node leads only if no better leader can, because it
+/// would interrupt that one. `None` if it cannot either. With an empty register, it only finishes whatever is open.
 pub(crate) async fn settle(
     router: &Arc<Router>,
     queues: &LeaderQueues,
+    from: NodeId,
     shard: ShardIndex,
     register: Register,
 ) -> Option<Verdict> {
+    let layout = router.layout();
+    let version = layout.version().number;
+    let before = router.leaders(&layout, shard).into_iter().take_while(|node| *node != router.node());
+    let better = before.filter(|node| *node != from).collect();
+    drop(layout);
+    let pace = queues.of(shard).pace;
+    if let Some(verdict) = settle_at(router, better, version, shard, pace, &register).await {
+        return Some(verdict);
+    }
     let (answer, answered) = oneshot::channel();
     submit(router, queues, shard, |queue| {
         if queue.settlements.len() < CONDITIONAL_QUEUE_MAX {
@@ -316,6 +349,7 @@ enum LeaderWork {
 impl Leader {
     async fn run(mut self) {
         let queues = self.queues.clone();
+        self.await_vote().await;
         loop {
             let leading = queues.0.leading.try_read();
             if leading.is_err() {
@@ -342,6 +376,17 @@ impl Leader {
                 // A failure leaves the proposal to `finish_idle_proposals`.
                 let _ = self.decide(&[], None).await;
             }
+        }
+    }
+
+    /// A node that has just started does not vote until its peers have verified its disk. If it refused its requests
+    /// meanwhile, the next replica would begin to lead them just when this one is ready, and the two would compete.
+    async fn await_vote(&self) {
+        let shards = self.router.shards();
+        let is_held_back = || !shards.may_vote(self.shard) && shards.status(self.shard).may_vote();
+        if is_held_back() {
+            let end = || Instant::now() + Duration::from_millis(VOTE_WAIT_MS);
+            wait_while(*self.queues.0.vote_awaited_until.get_or_init(end), is_held_back).await;
         }
     }
 
@@ -451,7 +496,45 @@ impl Leader {
         write_plan(layout, node, shard)?;
         let peers = peers(&self.router, layout, shard);
         let leader = shards.random().max(1);
-        Ok(DecisionPlan { node, shard, layout: layout.clone(), peers, leader, limits: shards.limits() })
+        let round_trip_us =
+            peers.first().and_then(|peer| self.router.peers().links().get(peer)?.round_trip_us);
+        let commit_us = self.queues.0.commit_us.load(Ordering::Relaxed);
+        let may_offer = commit_us <= round_trip_us.unwrap_or(0) + OFFER_DELAY_US_MAX;
+        Ok(DecisionPlan {
+            node,
+            shard,
+            layout: layout.clone(),
+            peers,
+            leader,
+            limits: shards.limits(),
+            may_offer,
+        })
+    }
+
+    /// The requests of a group. Its takes get the candidates of this node's replica, unless they have some.
+    async fn requests(&self, group: &[Waiting], term: LeaderTerm) -> Vec<QueuedTransaction> {
+        let mut requests: Vec<_> = group.iter().map(|waiting| waiting.request.clone()).collect();
+        let takes =
+            requests.iter().filter(|take| take.candidates.is_none() && take.transaction.takes_max() > 0);
+        let segments = SegmentSet::of(takes.map(|take| take.transaction.partition.hash));
+        if segments.is_empty() {
+            return requests;
+        }
+        let shards = self.router.shards();
+        let now = self.queues.leader_time(&self.router);
+        let finished = term.finished_time().max(shards.register(self.shard).finished_time());
+        let fetch = shards.fetch(
+            || (requests.clone(), now),
+            |(requests, now), snapshot| list_candidates(snapshot, &mut requests.clone(), *now, 0),
+        );
+        if timeout(Duration::from_millis(STALLED_AFTER_MS), fetch.done()).await == Ok(Ok(()))
+            && shards.may_vote(self.shard)
+            && let Ok(view) = shards.view(self.shard, segments)
+            && shards.may_vote(self.shard)
+        {
+            list_candidates(&view.snapshot, &mut requests, now, finished);
+        }
+        requests
     }
 
     async fn decide(
@@ -460,6 +543,7 @@ impl Leader {
         settled: Option<Register>,
     ) -> Result<(Vec<RequestOutcome>, Option<Verdict>), WriteError> {
         let router = &*Arc::clone(&self.router);
+        let queues = &self.queues.clone();
         let shard = self.shard;
         let mut waits_since_ms = self.queues.now_ms();
         let is_busy = waits_since_ms <= self.pace.ended_ms + self.pace.takeover_ms();
@@ -472,9 +556,7 @@ impl Leader {
         let mut losses = shards.peer_losses(shard);
         let (mut decision, mut effects) = match settled {
             Some(register) => Decision::settle(term, plan, register),
-            None => {
-                Decision::start(term, plan, group.iter().map(|waiting| waiting.request.clone()).collect())
-            }
+            None => Decision::start(term, plan, self.requests(group, term).await),
         };
         let mut pending = FuturesUnordered::<BoxFuture<'_, Event>>::new();
         let mut hedge = pin!(sleep(hedge_delay));
@@ -484,15 +566,18 @@ impl Leader {
         let mut may_stall = !group.iter().any(|waiting| waiting.client.waits_for_disk);
         loop {
             for effect in std::mem::take(&mut effects) {
-                hedges = matches!(&effect, Effect::Ask { node, .. } if *node != router.node());
-                if hedges {
-                    hedge.as_mut().reset(Instant::now() + hedge_delay);
+                hedges = false;
+                if let Effect::Ask { node, request, .. } = &effect
+                    && *node != router.node()
+                {
+                    hedges = true;
+                    hedge.as_mut().reset(Instant::now() + hedge_delay + sending_time(request));
                 }
                 if let Effect::Finish(outcomes) = effect {
                     self.conclude(&decision);
                     return Ok((outcomes, decision.verdict()));
                 }
-                pending.extend(carry_out(router, &layout, shard, self.pace, effect));
+                pending.extend(carry_out(router, queues, &layout, shard, self.pace, effect));
             }
             let event = tokio::select! {
                 biased;
@@ -511,12 +596,7 @@ impl Leader {
                 }
             };
             self.measure(group, &decision, &event, &mut waits_since_ms);
-            let cluster = shards.time().now();
-            let now = LeaderTime {
-                wall: shards.time().corrected(),
-                cluster,
-                jobs: self.queues.job_time_at(cluster),
-            };
+            let now = queues.leader_time(router);
             let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;
             let abandoned =
                 (0..group.len()).filter(|at| group[*at].client.answer.is_closed()).map(Event::Abandoned);
@@ -534,54 +614,87 @@ fn peers(router: &Router, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
     router.nearest(&others)
 }
 
+/// How much longer than others a request may take, because of the proposal in it.
+fn sending_time(request: &RegisterRequest) -> Duration {
+    let time_ms = request.proposal().map_or(0, Proposal::bytes) / PROPOSAL_BYTES_PER_MS;
+    Duration::from_millis((time_ms as u64).min(STALLED_AFTER_MS))
+}
+
 /// Starts an effect, and returns the event that it will lead to.
 fn carry_out<'r>(
     router: &'r Router,
+    queues: &'r LeaderQueues,
     layout: &'r Layout,
     shard: ShardIndex,
     pace: Pace,
     effect: Effect,
 ) -> Option<BoxFuture<'r, Event>> {
     Some(match effect {
+        Effect::Ask { phase, node, request } if node == router.node() => {
+            let began = Instant::now();
+            let replied = router.shards().ask_register(shard, request, router.is_sole(layout, shard));
+            Box::pin(async move {
+                let reply = replied.await;
+                if matches!(reply, Ok(RegisterReply::Accepted { .. })) {
+                    queues.note_commit(began.elapsed());
+                }
+                Event::Replied { phase, node, reply }
+            })
+        }
         Effect::Ask { phase, node, request } => ask(router, layout, shard, phase, node, request),
-        Effect::Store(phase, states) => {
-            let stored = router.shards().store_decided(shard, states, layout.clone());
+        Effect::Store(phase, states, acceptors) => {
+            let stored = router.shards().store_decided(shard, states, acceptors, layout.clone());
             Box::pin(async move { Event::Stored(phase, stored.await) })
         }
         Effect::HandOver(register) => Box::pin(async move {
-            let others = router.leaders(layout, shard).into_iter().filter(|node| *node != router.node());
-            for node in others {
-                if let Some(verdict) =
-                    settle_at(router, node, layout.version().number, shard, pace, &register).await
-                {
-                    return Event::Settled(Some(verdict));
-                }
-            }
-            Event::Settled(None)
+            let mut others = router.leaders(layout, shard);
+            others.retain(|node| *node != router.node());
+            Event::Settled(settle_at(router, others, layout.version().number, shard, pace, &register).await)
         }),
         Effect::Pause(pause_ms) => Box::pin(async move {
-            let takeover_ms = pace.takeover_ms();
+            let was_first = router.is_first_leader(shard);
+            // The rival of the first leader has mostly gone, or gives way.
+            let takeover_ms =
+                if was_first && pause_ms == CONDITIONAL_PAUSES_MS[0] { 0 } else { pace.takeover_ms() };
+            if takeover_ms > STALL_CHECK_MS {
+                // A better leader may be at work, so the requests that it has refused go back to it too.
+                queues.of(shard).times_first += 1;
+            }
             let random_ms = router.shards().random() % pause_ms.max(takeover_ms / 2);
-            sleep(Duration::from_millis(takeover_ms + random_ms)).await;
+            let end = Instant::now() + Duration::from_millis(takeover_ms + random_ms);
+            wait_while(end, || was_first || !router.is_first_leader(shard)).await;
             Event::Resumed(peers(router, layout, shard))
         }),
         Effect::Finish(_) => return None,
     })
 }
 
-/// Asks another node to [`settle`] a proposal. The request is on its way when this returns.
-fn settle_at(
+/// Waits until `end` at most.
+async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
+    while Instant::now() < end && holds() {
+        sleep_until(end.min(Instant::now() + Duration::from_millis(STALL_CHECK_MS))).await;
+    }
+}
+
+/// Asks other nodes in turn to [`settle`] a proposal. One behind a cut link is left to the next, which passes it on.
+async fn settle_at(
     router: &Router,
-    node: NodeId,
+    nodes: Vec<NodeId>,
     version: u64,
     shard: ShardIndex,
     pace: Pace,
     register: &Register,
-) -> impl Future<Output = Option<Verdict>> + use<> {
-    let body = Message::Settle { version, shard, register: Box::new(register.clone()) }.encode();
+) -> Option<Verdict> {
     let deadline = Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(2 * pace.takeover_ms());
-    let answer = router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
-    async move { decode(&answer.await.ok()?).ok()? }
+    for node in nodes.into_iter().filter(|node| router.relay_to(*node).is_none()) {
+        let body = Message::Settle { version, shard, register: Box::new(register.clone()) }.encode();
+        let answer =
+            router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
+        if let Some(verdict) = answer.await.ok().and_then(|answer| decode(&answer).ok()?) {
+            return Some(verdict);
+        }
+    }
+    None
 }
 
 /// A task that is dropped with its thread leaves the queue to the next one, which begins with a new ballot.
@@ -595,7 +708,7 @@ impl Drop for Leader {
     }
 }
 
-/// Sends a request to a replica. One to another node is on its way when this returns.
+/// Sends a request to another node's replica. It is on its way when this returns.
 fn ask<'r>(
     router: &'r Router,
     layout: &Layout,
@@ -604,10 +717,6 @@ fn ask<'r>(
     node: NodeId,
     request: RegisterRequest,
 ) -> BoxFuture<'r, Event> {
-    if node == router.node() {
-        let replied = router.shards().ask_register(shard, request, router.is_sole(layout, shard));
-        return Box::pin(async move { Event::Replied { phase, node, reply: replied.await } });
-    }
     let body = Message::Register { version: layout.version().number, shard, request }.encode();
     let deadline = Duration::from_secs(REGISTER_TIMEOUT_S);
     let answer = router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
@@ -639,38 +748,18 @@ pub(crate) async fn finish_idle_proposals(router: Weak<Router>, queues: LeaderQu
             let is_leader = leader == Some(router.node());
             let is_due = ticks > if is_leader { 0 } else { PROPOSAL_REMINDER_TICKS };
             open.insert(shard, (register.accepted, if is_due { 0 } else { ticks }));
-            // A failure leaves the proposal open, and it is tried again.
-            match leader.filter(|_| is_due && queues.of(shard).term.is_some()) {
-                Some(_) if is_leader => {
-                    let router = Arc::clone(&router);
-                    let queues = queues.clone();
-                    tokio::spawn(async move { settle(&router, &queues, shard, Register::default()).await });
-                }
-                // A leader that answers through a third node finishes or outranks the proposal itself.
-                Some(leader) if router.relay_to(leader).is_none() => {
-                    tokio::spawn(remind(Arc::clone(&router), queues.clone(), leader, shard, register));
-                }
-                Some(_) | None => {}
+            // A leader that answers through a third node finishes or outranks the proposal itself. A failure leaves it open.
+            let is_direct = leader.is_some_and(|leader| router.relay_to(leader).is_none());
+            if is_due && is_direct && queues.of(shard).term.is_some() {
+                let register = if is_leader { Register::default() } else { register };
+                let router = Arc::clone(&router);
+                let queues = queues.clone();
+                tokio::spawn(async move { settle(&router, &queues, router.node(), shard, register).await });
             }
         }
         drop((router, layout));
         if open.is_empty() {
             accepted.notified().await;
         }
-    }
-}
-
-/// Has the leader settle a proposal that stays open here, or settles it here if the leader cannot.
-async fn remind(
-    router: Arc<Router>,
-    queues: LeaderQueues,
-    leader: NodeId,
-    shard: ShardIndex,
-    register: Register,
-) {
-    let version = router.layout().version().number;
-    let pace = queues.of(shard).pace;
-    if settle_at(&router, leader, version, shard, pace, &register).await.is_none() {
-        settle(&router, &queues, shard, register).await;
     }
 }

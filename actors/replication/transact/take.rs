@@ -1,4 +1,4 @@
-//! Finds the candidates of takes at the leader of their shard, and waits until there are some.
+//! Finds the candidates of takes at a quorum if those of the leader's replica were not enough, and waits until there are some.
 //!
 //! The takes of one range wait in line. A task reads the head of the range once for all that are waiting, and queues them
 //! for the leader with these keys. So the cost of a take does not grow with the number of takers, and a slow read holds up

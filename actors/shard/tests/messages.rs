@@ -48,7 +48,10 @@ fn the_bytes_of_a_merge_never_change() {
     .concat();
     assert_eq!(hex::encode(MergeRequest::encode(index(), &states)), expected);
     let body = Bytes::from(hex::decode(expected).unwrap());
-    assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states, omitted: None }]));
+    assert_eq!(
+        MergeRequest::decode(&body),
+        Ok(vec![MergeRequest { shard: index(), states, omitted: None, proposal: None }])
+    );
 }
 
 #[test]
@@ -57,7 +60,7 @@ fn a_merge_is_as_long_after_many_crashes_as_after_one() {
         let mut states = states(Vec::new());
         (1..crashes).for_each(|crash| _ = states.clock.raise(WriterId(100 + crash), u64::MAX));
         let short = crate::message::shorten(&states.clock, &[].into());
-        MergeRequest::encode_short(index(), &states, short)
+        MergeRequest::encode_short(index(), &states, short, None)
     };
     assert_eq!(hex::encode(encoded(1)), "019c070105ac026b5106e92a608e47766955aac0bd67c3000000");
     assert_eq!(encoded(2_000).len(), encoded(1).len());
@@ -92,7 +95,12 @@ fn a_state_of_another_shard_and_a_malformed_item_are_refused() {
 
 #[test]
 fn merges_that_share_a_message_are_decoded_in_order_and_limited_in_number() {
-    let merge = |key| MergeRequest { shard: index(), states: states(vec![state(key, &[0])]), omitted: None };
+    let merge = |key| MergeRequest {
+        shard: index(),
+        states: states(vec![state(key, &[0])]),
+        omitted: None,
+        proposal: None,
+    };
     let encoded = |merge: &MergeRequest| MergeRequest::encode(merge.shard, &merge.states);
     let merges = vec![merge("a"), merge("b"), merge("a")];
     let body: Vec<u8> = merges.iter().flat_map(encoded).collect();
@@ -118,7 +126,7 @@ proptest! {
     fn a_merge_is_read_as_it_was_written(keys in prop::collection::vec("\\PC{1,9}", 0..9)) {
         let states = states(keys.iter().map(|key| state(key, &[0])).collect());
         let body = Bytes::from(MergeRequest::encode(index(), &states));
-        prop_assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states, omitted: None }]));
+        prop_assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states, omitted: None, proposal: None }]));
     }
 
     #[test]

@@ -27,8 +27,29 @@ struct Scenario {
 
 /// A racer whose leader knows every version, and asks these peers first.
 const fn at(node: usize, peers: &'static [usize]) -> Racer {
-    Racer { node, versions: usize::MAX, peers, wish: Wish::Create, waits: false }
+    Racer {
+        node,
+        versions: usize::MAX,
+        peers,
+        wish: Wish::Create,
+        waits: false,
+        offers: false,
+        runs_alone: false,
+    }
 }
+
+/// A racer whose leader, node 0, makes an offer if it can.
+const fn offer(peers: &'static [usize]) -> Racer {
+    Racer { offers: true, ..at(0, peers) }
+}
+
+/// A racer that sets the scene.
+const fn alone(wish: Wish, node: usize, peers: &'static [usize]) -> Racer {
+    Racer { wish, runs_alone: true, ..at(node, peers) }
+}
+
+/// Leaves node 0 with a ballot that it may keep.
+const SETTLE: Racer = alone(Wish::Read, 0, &[1, 2]);
 
 /// A copy of the one request that has an id.
 const fn copy_at(node: usize, peers: &'static [usize]) -> Racer {
@@ -40,7 +61,7 @@ const COUNT_IF_CREATED: Wish = Wish::Count { condition: Some(Condition::Exists),
 
 const THREE: &[&[usize]] = &[&[0, 1, 2]];
 const NONE: Bounds =
-    Bounds { timeouts: 0, crashes: 0, wipes: 0, stalls: 0, purges: 0, repairs: 0, steps: 40 };
+    Bounds { timeouts: 0, crashes: 0, wipes: 0, stalls: 0, hedges: 0, purges: 0, repairs: 0, steps: 40 };
 
 const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -261,6 +282,118 @@ const SCENARIOS: &[Scenario] = &[
         versions: THREE,
         racers: &[copy_at(0, &[2]), Racer { wish: Wish::Read, ..at(1, &[2]) }],
         bounds: Bounds { crashes: 1, repairs: 1, steps: 18, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "an offer of a leader that lacks an acknowledged write, and whatever it leaves open",
+        versions: THREE,
+        racers: &[
+            SETTLE,
+            alone(Wish::Plain, 1, &[2]),
+            offer(&[1, 2]),
+            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
+        ],
+        bounds: Bounds { timeouts: 1, steps: 18, ..NONE },
+        mutations: &[
+            Mutation::OfferAcceptedOverOtherRows,
+            Mutation::OfferAcceptedByTheLeaderFirst,
+            Mutation::UnreportedProposalAdopted,
+        ],
+        is_long: false,
+    },
+    Scenario {
+        name: "an offer that one replica accepts and the other one declines",
+        versions: THREE,
+        racers: &[
+            SETTLE,
+            alone(Wish::Plain, 2, &[]),
+            offer(&[1, 2]),
+            Racer { wish: Wish::Nothing, waits: true, ..at(1, &[2]) },
+        ],
+        bounds: Bounds { hedges: 1, steps: 18, ..NONE },
+        mutations: &[Mutation::SentOfferWithdrawn],
+        is_long: false,
+    },
+    Scenario {
+        name: "an offer beside another leader",
+        versions: THREE,
+        racers: &[SETTLE, offer(&[1]), at(2, &[0])],
+        bounds: Bounds { steps: 22, ..NONE },
+        mutations: &[Mutation::OfferChosenWithoutTheLeader],
+        is_long: false,
+    },
+    Scenario {
+        name: "an offer of a copy whose refusal the leader has missed, and purges",
+        versions: THREE,
+        racers: &[
+            alone(COUNT_IF_CREATED, 1, &[2]),
+            alone(Wish::Nothing, 1, &[2]),
+            SETTLE,
+            alone(Wish::Plain, 0, &[1, 2]),
+            Racer { wish: COUNT_IF_CREATED, ..offer(&[2, 1]) },
+        ],
+        bounds: Bounds { purges: 1, timeouts: 1, steps: 16, ..NONE },
+        mutations: &[Mutation::OfferAcceptedOverAnOutcome, Mutation::OfferAcceptedOverAPurge],
+        is_long: false,
+    },
+    Scenario {
+        name: "a leader of five replicas that lacks an acknowledged write",
+        versions: &[&[0, 1, 2, 3, 4]],
+        racers: &[SETTLE, alone(Wish::Plain, 4, &[2, 3]), offer(&[1, 2, 3])],
+        bounds: Bounds { hedges: 1, steps: 12, ..NONE },
+        mutations: &[Mutation::OfferCheckedByAMinority],
+        is_long: false,
+    },
+    Scenario {
+        name: "a take beside a plain write",
+        versions: THREE,
+        racers: &[
+            SETTLE,
+            Racer { wish: Wish::Plain, ..at(1, &[]) },
+            Racer { wish: Wish::Take, ..offer(&[2, 1]) },
+        ],
+        bounds: Bounds { timeouts: 1, steps: 14, ..NONE },
+        mutations: &[Mutation::TakeTrustsTheLeadersKeys],
+        is_long: false,
+    },
+    Scenario {
+        name: "an offer beside a plain write and another leader, a lost reply and a crash",
+        versions: THREE,
+        racers: &[SETTLE, Racer { wish: Wish::Plain, ..at(1, &[]) }, offer(&[1, 2]), at(2, &[1, 0])],
+        bounds: Bounds { timeouts: 1, crashes: 1, steps: 15, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "an offer of a leader whose disk stalls, with a value at one replica",
+        versions: THREE,
+        racers: &[SETTLE, alone(Wish::Plain, 2, &[]), offer(&[1, 2]), offer(&[2, 1])],
+        bounds: Bounds { stalls: 1, hedges: 1, steps: 18, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "an offer beside another leader, and the replica between them loses its disk",
+        versions: THREE,
+        racers: &[SETTLE, offer(&[2]), at(1, &[2])],
+        bounds: Bounds { wipes: 1, steps: 18, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "an offer beside a leader that knows a newer layout version",
+        versions: &[&[0, 1, 2], &[0, 3, 4]],
+        racers: &[Racer { versions: 1, ..SETTLE }, Racer { versions: 1, ..offer(&[1]) }, at(2, &[0, 3, 4])],
+        bounds: Bounds { steps: 18, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "an offer and its copy at another leader, with a lost reply",
+        versions: THREE,
+        racers: &[SETTLE, Racer { offers: true, ..copy_at(0, &[1, 2]) }, copy_at(2, &[1, 0])],
+        bounds: Bounds { timeouts: 1, steps: 18, ..NONE },
         mutations: &[],
         is_long: true,
     },

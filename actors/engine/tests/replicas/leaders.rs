@@ -2,17 +2,23 @@
 
 use crate::conditional::operation;
 use crate::queues::{GAP_MAX, simulate};
-use crate::world::Cluster;
+use crate::world::{Cluster, PATIENCE, partition};
 use futures_util::future::{join, join_all};
 use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use troupe_replication::message::Message;
 use troupe_replication::transact::{ItemAction, RequestOutcome};
-use troupe_shard::WriteError;
+use troupe_shard::{Lineage, ProposalId, RegisterBallot, RegisterRequest, WriteError};
+use troupe_transport::{Link, Subsystem, Transport};
 
-/// The time of a flush and the delay of a message in milliseconds, and the percentage of a transaction at which the change
-/// comes.
-const RUNS: [((u64, u64), u32); 3] = [((80, 1), 35), ((250, 1), 70), ((20, 50), 0)];
+/// The time of a flush and the delays of messages in milliseconds. Nodes go to three sites in turn, and the sum of the
+/// numbers of two sites selects the delay.
+type DisksAndLinks = (u64, [u64; 4]);
+
+/// Each with the percentage of a transaction at which the change comes.
+const RUNS: [(DisksAndLinks, u32); 4] =
+    [((80, [1; 4]), 35), ((250, [1; 4]), 70), ((20, [50; 4]), 0), ((1, [1, 5, 50, 55]), 50)];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Change {
@@ -41,13 +47,22 @@ async fn add(cluster: &Cluster, node: usize) -> RequestOutcome {
     cluster.decide(node, vec![operation("n", Some(add))]).await
 }
 
-async fn play(cluster: Cluster, (flush_ms, delay_ms): (u64, u64), change: Change, percent: u32) -> Observed {
+async fn play(
+    cluster: Cluster,
+    (flush_ms, delays_ms): DisksAndLinks,
+    change: Change,
+    percent: u32,
+) -> Observed {
     let leaders = cluster.leaders();
     let first = leaders[0];
     let slow_down = || {
-        for (from, to) in cluster.nodes.iter().flat_map(|from| cluster.nodes.iter().map(move |to| (from, to)))
-        {
-            cluster.network.delay(from.id, to.id, Duration::from_millis(delay_ms));
+        for (from, to) in (0..4).flat_map(|from| (0..4).map(move |to| (from, to))) {
+            let delay_ms = if from % 3 == to % 3 { delays_ms[0] } else { delays_ms[from % 3 + to % 3] };
+            cluster.network.delay(
+                cluster.nodes[from].id,
+                cluster.nodes[to].id,
+                Duration::from_millis(delay_ms),
+            );
         }
     };
     slow_down();
@@ -109,7 +124,9 @@ fn broken(change: Change) -> Vec<String> {
         println!("{change:?} {condition:?} {percent}: {observed:?}");
         // A link that is lost leaves the requests on it unknown: those of one node's two clients.
         let unknown_max = if matches!(change, Change::Cut(_)) { 2 } else { 0 };
-        let holds = unknown <= unknown_max && gap <= GAP_MAX + 5 * calm && settled <= 4 * calm;
+        // In a triangle, the next leader may be farther from every client.
+        let settled_max = 4 * calm.max(Duration::from_millis(4 * condition.1[3]));
+        let holds = unknown <= unknown_max && gap <= GAP_MAX + 5 * calm && settled <= settled_max;
         (!holds).then(|| format!("{condition:?}, {percent} % into a transaction: {observed:?}"))
     });
     broken.collect()
@@ -128,4 +145,51 @@ fn a_leader_that_returns_takes_over_without_an_unknown_outcome_or_a_long_gap() {
 #[test]
 fn a_node_that_is_cut_from_the_leader_goes_through_the_third_one() {
     assert_eq!([1, 2].map(|other| broken(Change::Cut(other))).concat(), [""; 0]);
+}
+
+/// Regression: after a restart, the leader paused for seconds for a substitute that had already given way.
+#[test]
+fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
+    simulate(3, None, async |cluster| {
+        let first = cluster.leaders()[0];
+        cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(250)));
+        let timed = async || {
+            let began = Instant::now();
+            add(&cluster, first).await.expect("a majority is up");
+            began.elapsed()
+        };
+        timed().await;
+        let calm = timed().await;
+        let rival = RegisterRequest::Prepare {
+            ballot: RegisterBallot { round: 99, leader: 9 },
+            finished: ProposalId::default(),
+            lineage: Lineage::default(),
+            items: Vec::new(),
+            ids: Vec::new(),
+            heads: Vec::new(),
+            offer: None,
+        };
+        let shards = &cluster.nodes[first].shards;
+        shards.ask_register(partition("pk").shard(), rival, false).await.expect("it promises");
+        let outbid = timed().await;
+        assert!(outbid <= 4 * calm, "{outbid:?} after {calm:?}");
+    });
+}
+
+/// Regression: the third replica took a ballot of its own for a substitute's proposal, and so three leaders competed.
+#[test]
+fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
+    simulate(3, None, async |cluster| {
+        let [first, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let shard = partition("pk").shard();
+        add(&cluster, first).await.expect("a majority is up");
+        let register = cluster.nodes[first].shards.register(shard);
+        let ballot = register.promised;
+        let settle = Message::Settle { version: 1, shard, register: Box::new(register) }.encode();
+        let peers = cluster.network.node(cluster.nodes[second].id);
+        let to = cluster.nodes[third].id;
+        let verdict = peers.request(to, Link::Request, Subsystem::Replication, settle.into(), PATIENCE).await;
+        assert_eq!(verdict.as_deref(), Ok(&[1, 0][..]), "it is finished");
+        assert_eq!(cluster.nodes[third].shards.register(shard).promised, ballot);
+    });
 }

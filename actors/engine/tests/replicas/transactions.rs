@@ -8,10 +8,10 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use troupe_base::account::Account;
 use troupe_base::clock::wall_now;
-use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S};
+use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
 use troupe_base::mutation::Mutation;
 use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Expiry, Value};
@@ -66,6 +66,13 @@ fn name_and_attempts(job: &OperationResult) -> (&str, u32) {
 impl Cluster {
     async fn send(&self, at: usize, transaction: &Transaction) -> RequestOutcome {
         self.nodes[at % self.nodes.len()].replicas.transact(Arc::new(transaction.clone())).await
+    }
+
+    /// Delays each message by this long.
+    fn spread(&self, delay: Duration) {
+        for (from, to) in self.nodes.iter().flat_map(|from| self.nodes.iter().map(move |to| (from, to))) {
+            self.network.delay(from.id, to.id, delay);
+        }
     }
 
     async fn apply(&self, operation: ItemOperation) -> OperationResult {
@@ -231,25 +238,29 @@ fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
 fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
     let sees_half = |replicas, mutation| {
         simulate(replicas, mutation, async |cluster| {
-            for (from, to) in
-                cluster.nodes.iter().flat_map(|from| cluster.nodes.iter().map(move |to| (from, to)))
-            {
-                cluster.network.delay(from.id, to.id, Duration::from_millis(2));
-            }
+            cluster.spread(Duration::from_millis(2));
             let leader = cluster.leaders()[0];
             let set = |key, text| operation(key, Some(ItemAction::Set(value(text))));
             let query = TakeQuery { kind: TakeKind::Delete(KeyRange::all()), items_max: 9, will_wait: false };
             let take = transaction(TransactionBody::Take(query));
             let mut sees_half = false;
-            for lead_ms in 0..12 {
+            for round in 0..24 {
+                if round == 12 {
+                    // From now on the take needs a quorum read.
+                    cluster.apply(enqueue("job", 0)).await;
+                }
                 cluster.apply(set("b", "alone")).await;
                 cluster.nodes[leader].disk.stall(Duration::from_millis(8));
-                let pair = cluster.decide(leader, vec![set("a", "pair"), set("b", "pair")]);
+                let pair = async {
+                    sleep(Duration::from_millis(6)).await;
+                    cluster.decide(leader, vec![set("a", "pair"), set("b", "pair")]).await
+                };
                 let late_take = async {
-                    sleep(Duration::from_millis(2 * lead_ms)).await;
+                    sleep(Duration::from_millis(round % 12 * 2)).await;
                     cluster.send(leader, &take).await.expect("a majority is up")
                 };
-                let (_, taken) = join(pair, late_take).await;
+                let (_, (_, taken)) =
+                    join(cluster.decide(leader, vec![set("c", "busy")]), join(pair, late_take)).await;
                 sees_half |= taken.iter().filter(|item| item.values == [value("pair")]).count() == 1;
                 cluster.send(leader, &take).await.expect("a majority is up");
             }
@@ -260,6 +271,116 @@ fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
         assert!(!sees_half(replicas, None));
         assert!(sees_half(replicas, Some(Mutation::TakeMissesNewItems)));
     }
+}
+
+#[test]
+fn a_take_finds_the_first_item_although_its_leader_lacks_it() {
+    let first = |mutation| {
+        simulate(3, mutation, async |cluster| {
+            let [leader, second, _] = cluster.leaders()[..] else { panic!("three replicas") };
+            cluster.apply(write_if("b", Condition::Absent, "b")).await;
+            cluster.sever(leader);
+            cluster.write(second, "a", Context::empty(), "a").await.expect("a quorum is up");
+            cluster.reconnect(leader);
+            let query = TakeQuery { kind: TakeKind::Delete(KeyRange::all()), items_max: 1, will_wait: false };
+            let taken = cluster.send(leader, &transaction(TransactionBody::Take(query))).await;
+            taken.expect("a majority is up").remove(0).values
+        })
+    };
+    assert_eq!(first(None), [value("a")]);
+    assert_eq!(first(Some(Mutation::TakeTrustsTheLeadersKeys)), [value("b")]);
+}
+
+/// The time is virtual, and only messages take any.
+#[test]
+fn a_transaction_and_a_take_need_two_round_trips_at_the_leader_and_three_elsewhere() {
+    simulate(3, None, async |cluster| {
+        cluster.spread(Duration::from_millis(50));
+        let [leader, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let round_trips = async |at: usize, request: Transaction| {
+            let began = Instant::now();
+            assert_eq!(cluster.send(at, &request).await.map(|results| results.len()), Ok(1));
+            began.elapsed().as_millis() / 100
+        };
+        let of = |operation| TransactionBody::Operations(vec![operation]);
+        cluster.apply(add("n", 1)).await;
+        for (id, at, expected) in [(0, leader, 2), (10, second, 3), (20, third, 3)] {
+            let requests = [
+                transaction(of(write_if(&id.to_string(), Condition::Absent, "without an id"))),
+                once(id, of(add("n", 1))),
+                once(id + 1, of(enqueue("job", 0))),
+                once(id + 2, lease(false)),
+            ];
+            for request in requests {
+                assert_eq!(round_trips(at, request.clone()).await, expected, "{request:?}");
+            }
+        }
+        let count = async |at: usize| {
+            let mut most = 0;
+            for _ in 0..5 {
+                most = most.max(round_trips(at, transaction(of(add("n", 1)))).await);
+            }
+            most
+        };
+        assert_eq!(join_all([leader, second, third].map(&count)).await[0], 4, "beside two others");
+    });
+}
+
+#[test]
+fn a_leader_sends_one_offer_and_two_merges_for_a_transaction_or_a_take() {
+    simulate(3, None, async |cluster| {
+        cluster.apply(add("n", 1)).await;
+        sleep(Duration::from_millis(1)).await;
+        for request in [once(1, TransactionBody::Operations(vec![enqueue("job", 0)])), once(2, lease(false))]
+        {
+            let before = cluster.network.traffic().messages;
+            let results = cluster.send(cluster.leaders()[0], &request).await.expect("a majority is up");
+            sleep(Duration::from_millis(1)).await;
+            assert_eq!((results.len(), cluster.network.traffic().messages - before), (1, 2 * 3));
+        }
+    });
+}
+
+#[test]
+fn takes_with_the_largest_limit_share_a_group() {
+    simulate(3, None, async |cluster| {
+        cluster.spread(Duration::from_millis(50));
+        cluster.apply(enqueue("job", 0)).await;
+        let query = TakeQuery { kind: LEASE, items_max: TAKE_ITEMS_MAX, will_wait: false };
+        let take = transaction(TransactionBody::Take(query));
+        let began = Instant::now();
+        let taken = join_all((0..50).map(|_| cluster.send(cluster.leaders()[0], &take))).await;
+        assert_eq!(taken.into_iter().map(|jobs| jobs.expect("a majority is up").len()).sum::<usize>(), 1);
+        assert!(began.elapsed().as_millis() / 100 <= 3, "round trips: {:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn a_value_goes_to_each_replica_once() {
+    simulate(3, None, async |cluster| {
+        const BYTES: usize = 200_000;
+        cluster.spread(Duration::from_millis(50));
+        let [leader, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let copies_sent = async |text: &str| {
+            let before = cluster.network.traffic().bytes;
+            let set = operation("k", Some(ItemAction::Set(value(&text.repeat(BYTES)))));
+            cluster.decide(leader, vec![set]).await.expect("a majority is up");
+            sleep(Duration::from_secs(5)).await;
+            assert!([second, third].iter().all(|at| cluster.held(*at, "k") == [text.repeat(BYTES)]));
+            (cluster.network.traffic().bytes - before) / BYTES as u64
+        };
+        assert_eq!(copies_sent("a").await, 2, "under a new ballot");
+        assert_eq!(copies_sent("b").await, 2, "with an offer");
+        for at in [second, third] {
+            cluster.write_only_at(at, "k", Context::empty(), "short").await;
+        }
+        let before = cluster.network.traffic().bytes;
+        cluster
+            .decide(leader, vec![operation("k", Some(ItemAction::Set(Value::Tombstone)))])
+            .await
+            .expect("a majority is up");
+        assert!(cluster.network.traffic().bytes - before < BYTES as u64, "the leader has the long value");
+    });
 }
 
 #[test]

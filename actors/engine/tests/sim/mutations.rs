@@ -221,11 +221,11 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
-    (Mutation::ConditionCheckedAtTheLeaderOnly, 189),
+    (Mutation::ConditionCheckedAtTheLeaderOnly, 212),
     (Mutation::AcceptedBelowThePromise, 186),
     (Mutation::RefusedWithoutTheRepair, 114),
     (Mutation::OpenProposalIgnored, 178),
-    (Mutation::ProposalKnownByItsBallot, 240),
+    (Mutation::ProposalKnownByItsBallot, 262),
     (Mutation::AnsweredBeforeTheStore, 10),
-    (Mutation::OutcomeReadAtTheLeaderOnly, 43),
+    (Mutation::OutcomeReadAtTheLeaderOnly, 47),
 ];

@@ -7,6 +7,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::LINEAGE_LEADERS_MAX;
+use troupe_base::mutation::turn_on;
 use troupe_causality::{Dot, Item, Value};
 use troupe_shard::Condition;
 use troupe_test_kit::layouts::{held_by, versions};
@@ -30,7 +31,15 @@ fn plan(nodes: u8) -> DecisionPlan {
     let layout = LAYOUTS[nodes.len()].get_or_init(|| held_by(&nodes)).clone();
     let peers = nodes[1..].to_vec();
     let limits = ShardLimits::default();
-    DecisionPlan { node: node(1), shard: partition().shard(), layout, peers, leader: 1, limits }
+    DecisionPlan {
+        node: node(1),
+        shard: partition().shard(),
+        layout,
+        peers,
+        leader: 1,
+        limits,
+        may_offer: false,
+    }
 }
 
 fn group(condition: Option<Condition>, value: Value<'static>) -> Vec<QueuedTransaction> {
@@ -108,6 +117,16 @@ impl Leader {
         leader
     }
 
+    /// A leader that has kept its ballot, and has made node 2 an offer.
+    fn offering() -> Leader {
+        let mut earlier = Leader::proposing();
+        earlier.finished();
+        let plan = DecisionPlan { may_offer: true, ..plan(3) };
+        let mut leader = Leader::of(Decision::start(earlier.decision.term(), plan, create()));
+        assert_eq!(leader.promise(1), "offer 2");
+        leader
+    }
+
     fn next(&self, requests: Vec<QueuedTransaction>) -> Leader {
         Leader::of(Decision::start(self.decision.term(), DecisionPlan { leader: 2, ..plan(3) }, requests))
     }
@@ -115,12 +134,15 @@ impl Leader {
     fn describe(&mut self, effects: Vec<Effect>) -> String {
         let describe = |effect| match effect {
             Effect::Ask { phase, node, request } => {
-                let name =
-                    if matches!(request, RegisterRequest::Accept { .. }) { "accept" } else { "prepare" };
+                let name = match request {
+                    RegisterRequest::Accept { .. } => "accept",
+                    RegisterRequest::Prepare { offer: Some(_), .. } => "offer",
+                    RegisterRequest::Prepare { offer: None, .. } => "prepare",
+                };
                 self.asked.insert(node.0[0], (phase, request));
                 format!("{name} {}", node.0[0])
             }
-            Effect::Store(phase, states) => {
+            Effect::Store(phase, states, _) => {
                 self.storing = phase;
                 format!("store {}", states.items.len())
             }
@@ -160,7 +182,7 @@ impl Leader {
             panic!("no promise is due")
         };
         let state = |hash| (hash != Some(self.item.state_hash())).then(|| self.item.encode().into());
-        let items = items.iter().map(|(_, hash)| state(*hash)).collect();
+        let items = items.iter().map(|query| state(query.hash)).collect();
         let newer = self.newer.clone();
         let (outcomes, clock) = Default::default();
         RegisterReply::Promised(Box::new(RegisterPromise {
@@ -170,6 +192,7 @@ impl Leader {
             items,
             outcomes,
             clock,
+            has_unlisted_keys: false,
         }))
     }
 
@@ -254,6 +277,58 @@ fn a_write_is_answered_once_a_majority_has_accepted_and_stored_it() {
 }
 
 #[test]
+fn an_offer_is_accepted_by_another_replica_first_and_by_the_leader_last() {
+    let mut leader = Leader::offering();
+    assert_eq!(leader.step(Event::Superseded), "");
+    assert_eq!([leader.reply(2, ACCEPTED), leader.reply(1, ACCEPTED)], ["accept 1", "store 1"]);
+    assert_eq!([leader.stored(), leader.next(create()).began], ["applied", "prepare 1"]);
+    let mut leader = Leader::offering();
+    assert_eq!([leader.reply(2, ACCEPTED), leader.reply(1, OUTBID)], ["accept 1", "pause 8"]);
+    assert!(leader.decision.proposed().is_some(), "node 2 has it");
+}
+
+#[test]
+fn a_declined_offer_costs_no_more_than_the_prepare_that_it_is() {
+    let mut leader = Leader::offering();
+    let ballot = leader.ballot();
+    leader.item = existing();
+    assert_eq!([leader.promise(2), leader.stored()], ["store 1", "ConditionFailed"]);
+    assert_eq!(leader.next(create()).ballot(), ballot);
+    assert_eq!(Leader::offering().fail(2, WriteError::NoCoordinator), "prepare 3");
+    assert_eq!(Leader::offering().fail(2, WriteError::InsufficientStorage(None)), "prepare 2");
+}
+
+#[test]
+fn an_offer_that_may_have_been_accepted_is_outranked_before_the_group_is_evaluated_again() {
+    let mut leader = Leader::offering();
+    assert_eq!([leader.fail(2, UNKNOWN), leader.reply(3, ACCEPTED)], ["offer 3", "accept 1"]);
+    let mut leader = Leader::offering();
+    let ballot = leader.ballot();
+    assert_eq!(leader.step(Event::Late), "offer 3");
+    leader.item = existing();
+    assert_eq!([leader.promise(3), leader.promised()], ["prepare 1", "accept 1, accept 2"]);
+    assert!(leader.ballot() > ballot && leader.proposal().bytes() == 0);
+    assert_eq!([leader.finished(), leader.promised()], ["prepare 1", "ConditionFailed"]);
+}
+
+#[test]
+fn no_offer_is_made_without_a_kept_ballot_or_if_it_needs_more_than_one_other_replica() {
+    let mut earlier = Leader::proposing();
+    earlier.finished();
+    let changing = Layout::of(versions(&[&[1, 2, 3], &[1, 4, 5]]), BTreeMap::new(), 0);
+    for (term, plan, asked) in [
+        (LeaderTerm::default(), plan(3), "prepare 2"),
+        (earlier.decision.term(), plan(2), "offer 2"),
+        (earlier.decision.term(), plan(5), "prepare 2, prepare 3"),
+        (earlier.decision.term(), DecisionPlan { layout: changing, ..plan(5) }, "prepare 2, prepare 4"),
+    ] {
+        let mut leader =
+            Leader::of(Decision::start(term, DecisionPlan { may_offer: true, ..plan }, create()));
+        assert_eq!(leader.promise(1), asked);
+    }
+}
+
+#[test]
 fn a_sole_replica_finishes_a_proposal_at_once_and_no_peer_can() {
     let mut leader = Leader::new(plan(1));
     assert_eq!([leader.promise(1), leader.reply(1, RegisterReply::Finished)], ["accept 1", "applied"]);
@@ -282,6 +357,7 @@ fn without_a_majority_a_leader_refuses_what_it_has_not_proposed_and_asks_again_o
     assert_eq!([2, 3].map(|peer| leader.fail(peer, UNKNOWN)), ["prepare 3", "NoCoordinator"]);
     let mut leader = Leader::proposing();
     leader.reply(1, ACCEPTED);
+    leader.newer = Some(leader.proposal());
     assert_eq!([2, 3].map(|peer| leader.fail(peer, UNKNOWN)), ["accept 3", "prepare 1"]);
     assert_eq!([leader.promised(), leader.finished()], ["accept 1, accept 2", "applied"]);
 }
@@ -436,17 +512,36 @@ fn an_open_proposal_that_outranks_the_own_one_is_finished_first_and_not_taken_fo
 }
 
 #[test]
-fn settling_finishes_a_proposal_that_nothing_outranks_and_tells_all_replicas() {
+fn a_leader_that_finishes_an_earlier_proposal_of_its_ballot_does_not_answer_for_the_present_one() {
+    let after_finishing = |mutation| {
+        turn_on(mutation);
+        let own = Leader::proposing().proposal().accepted;
+        let earlier = open(ProposalId { ballot: RIVAL, time: own.time - 1 }, own.ballot);
+        let mut leader = Leader { newer: Some(earlier), ..Leader::proposing() };
+        leader.outbid();
+        leader.promised();
+        let effect = leader.finished();
+        turn_on(None);
+        effect
+    };
+    assert_eq!(after_finishing(None), "prepare 1");
+    assert_eq!(after_finishing(Some(Mutation::ProposalKnownByItsBallot)), "applied");
+}
+
+#[test]
+fn settling_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
     let mut earlier = Leader::proposing();
     earlier.finished();
     let ballot = RegisterBallot { round: 7, leader: 7 };
     let doubted = open(ProposalId { ballot, time: 1 << 20 }, ballot);
     let settle = |doubted| Leader::of(Decision::settle(earlier.decision.term(), plan(3), doubted));
-    let mut leader = settle(doubted.clone());
-    assert!(leader.ballot() > doubted.accepted.ballot);
-    assert_eq!([leader.promised(), leader.finished()], ["accept 1, accept 2", "prepare 1"]);
-    assert_eq!([leader.promise(1), leader.promise(2)], ["prepare 2, prepare 3", "done"]);
-    assert_eq!(leader.decision.verdict(), Some(Verdict::Finished));
+    for (newer, verdict) in [(Some(doubted.clone()), Verdict::Finished), (None, Verdict::Void)] {
+        let mut leader = Leader { newer, ..settle(doubted.clone()) };
+        assert!(leader.ballot() > doubted.accepted.ballot);
+        assert_eq!([leader.promised(), leader.finished()], ["accept 1, accept 2", "prepare 1"]);
+        assert_eq!([leader.promise(1), leader.promise(2)], ["prepare 2, prepare 3", "done"]);
+        assert_eq!(leader.decision.verdict(), Some(verdict));
+    }
 
     for (lineage, verdict) in [(Lineage::default(), Some(Verdict::Void)), (displaced(), None)] {
         let mut leader = Leader { newer: Some(finished_after(lineage)), ..settle(doubted.clone()) };

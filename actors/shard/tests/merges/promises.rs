@@ -1,6 +1,7 @@
 //! What a replica promises and accepts for a leader, and when it answers.
 
 use super::*;
+use crate::ItemQuery;
 use crate::acceptor::read_for_leader;
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
@@ -19,15 +20,21 @@ fn id(round: u64, time: u64) -> ProposalId {
     ProposalId { ballot: ballot(round), time }
 }
 
+fn query(key: &str, hash: Option<u64>) -> ItemQuery {
+    ItemQuery { key: item_key(key), hash, known: Context::empty() }
+}
+
 /// Reads these items, and reports the proposal `finished`.
 fn prepare_after(round: u64, finished: ProposalId, items: &[(&str, Option<u64>)]) -> RegisterRequest {
-    let items = items.iter().map(|(key, hash)| (item_key(key), *hash)).collect();
+    let items = items.iter().map(|(key, hash)| query(key, *hash)).collect();
     RegisterRequest::Prepare {
         ballot: ballot(round),
         finished,
         lineage: Lineage::default(),
         items,
         ids: vec![],
+        heads: vec![],
+        offer: None,
     }
 }
 
@@ -64,7 +71,7 @@ impl Replica {
     ) -> Result<(Staged, RegisterReply), WriteError> {
         let rows = &self.rows;
         let mut read = |key: &ItemKey| rows.get(key).map_or(Ok(None), found);
-        self.core.stage_register(NOW, request, is_sole, &mut read, &|_| Ok(KnownOutcome::Unseen))
+        self.core.stage_register(NOW, request, is_sole, &mut read, &|_| Ok(KnownOutcome::Unseen), Some(&[]))
     }
 
     /// The reply, and whether it waits for a commit.
@@ -142,13 +149,65 @@ fn a_promise_has_the_items_that_the_leader_does_not_expect_and_waits_for_their_c
 }
 
 #[test]
+fn a_promise_has_no_value_that_the_leader_knows() {
+    let mut item = value(THEIRS, 5, b"known");
+    let known = item.token_context();
+    item.write(Dot { writer: THEIRS, time: 6 }, &Context::empty(), Value::Bytes(b"new"[..].into()));
+    let answer = ItemQuery { known, ..query("k", None) }.answer(item.clone()).unwrap();
+    let sent = Item::decode(&answer).unwrap();
+    assert!(sent.siblings().filter_map(|(_, value)| value.bytes()).eq([&b""[..], b"new"]));
+    assert_eq!(sent.state_hash(), item.state_hash());
+}
+
+#[test]
+fn an_offer_is_accepted_only_by_a_complete_replica_that_has_nothing_to_report() {
+    let offered = Register {
+        promised: ballot(5),
+        accepted: id(5, 9),
+        open: Some(proposal(id(5, 9), &decided(9))),
+        ..Register::default()
+    };
+    let mut request = prepare_after(5, id(5, 7), &[("k", Some(0))]);
+    let RegisterRequest::Prepare { offer, .. } = &mut request else { panic!() };
+    *offer = Some(Box::new(offered.clone()));
+    let accepts = |prepare: fn(&mut Replica), unlisted: Option<&[ItemKey]>| {
+        let mut replica = Replica::new();
+        prepare(&mut replica);
+        let unseen = &|_| Ok(KnownOutcome::Unseen);
+        let (staged, reply) =
+            replica.core.stage_register(NOW, &request, false, &mut |_| Ok(None), unseen, unlisted).unwrap();
+        assert!(replica.submit(staged).is_empty(), "the reply waits for a commit");
+        replica.commit();
+        let is_accepted = reply == RegisterReply::Accepted { is_complete: true };
+        assert_eq!(replica.register.as_ref() == Some(&offered), is_accepted);
+        is_accepted
+    };
+    assert!(accepts(|_| (), Some(&[])));
+    assert!(!accepts(|replica| _ = replica.step(Event::Transition(Transition::Gained)), Some(&[])));
+    assert!(!accepts(|replica| _ = replica.ask(&accept(5, 8), false), Some(&[])), "a newer proposal");
+    let restore = |replica: &mut Replica| {
+        replica.core.restore_register(Some(Register { accepted: id(4, 8), ..Register::default() }));
+    };
+    assert!(!accepts(restore, Some(&[])), "a newer time");
+    assert!(!accepts(|replica| _ = replica.merge(&states("k", &decided(7), Context::empty())), Some(&[])));
+    assert!(!accepts(|_| (), None), "the scan has failed");
+    assert!(!accepts(|_| (), Some(&[item_key("job")])));
+    let delete = |replica: &mut Replica| {
+        let mut deleted = Item::empty();
+        deleted.write(Dot { writer: WriterId::REGISTER, time: 7 }, &Context::empty(), Value::Tombstone);
+        replica.merge(&states("job", &deleted, Context::empty()));
+    };
+    assert!(accepts(delete, Some(&[item_key("job")])), "its deletion is on its way to the disk");
+}
+
+#[test]
 fn a_promise_has_as_many_rows_as_fit_and_at_least_one() {
-    let keys = vec![(item_key("k"), None); 4];
+    let keys = vec![query("k", None); 4];
     let row = ByteBuf::from([0; 10]);
     let outcome = |_| Ok(KnownOutcome::Recorded(row.clone()));
     for (bytes_max, count) in [(0, 1), (19, 1), (20, 2), (35, 3), (99, 4)] {
         let (items, outcomes) =
-            read_for_leader(&keys, &[ID; 4], bytes_max, &outcome, |_, _| Ok(Some(row.clone()))).unwrap();
+            read_for_leader(&keys, &[ID; 4], bytes_max, &outcome, |_| Ok(Some(row.clone()))).unwrap();
         assert_eq!((items.len(), outcomes.len()), (count, count), "{bytes_max}");
     }
 }

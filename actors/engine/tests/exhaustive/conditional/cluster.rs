@@ -14,8 +14,8 @@ use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_replication::transact::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
 use troupe_replication::transact::{
-    Idempotency, ItemAction, ItemOperation, LeaderTime, QueuedTransaction, RequestOutcome, Transaction,
-    TransactionBody,
+    Idempotency, ItemAction, ItemOperation, LeaderTime, QueuedTransaction, RequestOutcome, TakeCandidates,
+    TakeKind, TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::{
     Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RequestId, RoundEnd,
@@ -23,6 +23,7 @@ use troupe_shard::{
 };
 use troupe_store::lane::{BatchId, Fence};
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
+use troupe_store::range::KeyRange;
 use troupe_store::{Epoch, Position, StoredItem, Write};
 
 /// Added to a racer's number, it names the decision that settles the racer's proposal.
@@ -55,6 +56,10 @@ pub(crate) struct Racer {
     pub(crate) wish: Wish,
     /// Whether it begins only while no leader is at work. Their messages may still be under way.
     pub(crate) waits: bool,
+    /// Whether its leader may make an offer.
+    pub(crate) offers: bool,
+    /// Whether it runs to its end in one step. What it sends to replicas other than its peers is lost.
+    pub(crate) runs_alone: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,6 +74,8 @@ pub(crate) enum Wish {
     Count { condition: Option<Condition>, copies: usize },
     /// Reads both counters.
     Read,
+    /// Takes the item, with the candidates of its leader's replica and the id [`ID`].
+    Take,
 }
 
 /// How often each fault may occur, and the length of a path.
@@ -78,6 +85,7 @@ pub(crate) struct Bounds {
     pub(crate) crashes: usize,
     pub(crate) wipes: usize,
     pub(crate) stalls: usize,
+    pub(crate) hedges: usize,
     pub(crate) purges: usize,
     pub(crate) repairs: usize,
     pub(crate) steps: usize,
@@ -100,6 +108,10 @@ pub(crate) enum Step {
     },
     /// A leader finds that its disk has stalled.
     Stall {
+        node: usize,
+    },
+    /// A leader asks all replicas, because a reply is late.
+    Hedge {
         node: usize,
     },
     /// A replica purges the outcome.
@@ -145,6 +157,9 @@ pub(crate) struct Cluster {
     timeouts: usize,
     crashes: usize,
     stalls: usize,
+    hedges: usize,
+    /// The racers whose take has found nothing.
+    found_nothing: BTreeSet<usize>,
     /// The racers whose proposals were handed over. A second attempt finds no leader.
     handed_over: BTreeSet<usize>,
     /// After a wipe: the replicas that the node has yet to be compared with.
@@ -238,6 +253,22 @@ impl Node {
         self.shard.stage(NOW, &[write], WritePlan::new(layout), &mut |_| Ok(Some(self.rows[ITEM].clone())))
     }
 
+    fn take(&self) -> QueuedTransaction {
+        let kind = TakeKind::Delete(KeyRange::prefix(SORT_KEYS[ITEM]));
+        let mut candidates =
+            TakeCandidates::new(PARTITION.hash, kind.clone(), NOW, self.term.finished_time());
+        candidates
+            .add_local(&Vec::from_iter((!self.rows[ITEM].is_tombstone()).then(|| sort_key(ITEM))), false);
+        let transaction = Arc::new(Transaction {
+            partition: PARTITION.clone(),
+            once: Some(Idempotency { id: ID, fingerprint: [0; 8] }),
+            body: TransactionBody::Take(TakeQuery { kind, items_max: 1, will_wait: false }),
+            answer_bytes_max: usize::MAX,
+            quota: None,
+        });
+        QueuedTransaction { transaction, candidates: Some(candidates.into()), quota: None, may_record: true }
+    }
+
     /// Some of its rows, as anti-entropy sends them.
     fn states(&self, rows: &[usize]) -> States {
         let state =
@@ -248,7 +279,7 @@ impl Node {
 
 impl Wish {
     /// The group that a leader decides for this racer.
-    fn requests(self, racer: usize) -> Vec<QueuedTransaction> {
+    fn requests(self, racer: usize, leader: &Node) -> Vec<QueuedTransaction> {
         let operation = |row, condition, action| ItemOperation {
             sort_key: sort_key(row),
             condition,
@@ -257,6 +288,7 @@ impl Wish {
         };
         let (operations, once, copies) = match self {
             Wish::Plain | Wish::Nothing => return Vec::new(),
+            Wish::Take => return vec![leader.take()],
             Wish::Create => {
                 let set = ItemAction::Set(Value::Bytes(vec![racer as u8].into()));
                 (vec![operation(ITEM, Some(Condition::Absent), Some(set))], None, 1)
@@ -297,6 +329,8 @@ impl Cluster {
             timeouts: 0,
             crashes: 0,
             stalls: 0,
+            hedges: 0,
+            found_nothing: BTreeSet::new(),
             handed_over: BTreeSet::new(),
             uncompared: None,
         }
@@ -316,13 +350,10 @@ impl Cluster {
                 (sent.is_awaited && self.timeouts < bounds.timeouts).then_some(Step::TimeOut { message }),
             );
         }
-        if self.crashes < bounds.crashes {
-            let leaders = self.nodes.iter().enumerate().filter(|(_, node)| node.deciding.is_some());
-            steps.extend(leaders.map(|(node, _)| Step::Crash { node }));
-        }
-        if self.stalls < bounds.stalls {
-            let leaders = self.nodes.iter().enumerate().filter(|(_, node)| node.deciding.is_some());
-            steps.extend(leaders.map(|(node, _)| Step::Stall { node }));
+        for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].deciding.is_some()) {
+            steps.extend((self.crashes < bounds.crashes).then_some(Step::Crash { node }));
+            steps.extend((self.stalls < bounds.stalls).then_some(Step::Stall { node }));
+            steps.extend((self.hedges < bounds.hedges).then_some(Step::Hedge { node }));
         }
         for (at, node) in self.nodes.iter().enumerate() {
             if self.purges < bounds.purges && matches!(node.outcome, KnownOutcome::Recorded(_)) {
@@ -342,7 +373,16 @@ impl Cluster {
 
     pub(crate) fn apply(&mut self, step: Step) {
         match step {
-            Step::Begin => self.begin(),
+            Step::Begin => {
+                let racer = self.racers[self.outcomes.len()];
+                self.begin();
+                while racer.runs_alone && !self.messages.is_empty() {
+                    let message = self.messages.remove(0);
+                    if message.to == racer.node || racer.peers.contains(&message.to) {
+                        self.arrive(&message);
+                    }
+                }
+            }
             Step::Arrive { message } => {
                 let message = self.messages.remove(message);
                 self.arrive(&message);
@@ -364,6 +404,12 @@ impl Cluster {
                 self.stalls += 1;
                 if let Some((racer, _)) = self.nodes[node].deciding {
                     self.leader_steps(node, racer, leader::Event::Stalled);
+                }
+            }
+            Step::Hedge { node } => {
+                self.hedges += 1;
+                if let Some((racer, _)) = self.nodes[node].deciding {
+                    self.leader_steps(node, racer, leader::Event::Late);
                 }
             }
             Step::Purge { node } => {
@@ -394,8 +440,10 @@ impl Cluster {
             outcome.as_ref().map(|outcome| outcome.as_ref().map_err(discriminant).copied())
         };
         let outcomes: Vec<_> = self.outcomes.iter().map(outcome).collect();
-        let faults = (self.timeouts, self.crashes, self.stalls, &self.handed_over, &self.uncompared);
-        let counted = (&self.counts, &self.answers, &self.reads, self.purges, self.repairs);
+        let faults =
+            (self.timeouts, self.crashes, self.stalls, self.hedges, &self.handed_over, &self.uncompared);
+        let counted =
+            (&self.counts, &self.answers, &self.reads, &self.found_nothing, self.purges, self.repairs);
         hash_of(&(nodes, messages, outcomes, &self.acknowledged_before, &self.ever_stored, counted, faults))
     }
 
@@ -421,9 +469,10 @@ impl Cluster {
         let peers = racer.peers.iter().copied().map(id).collect();
         let limits = ShardLimits::default();
         let leader = number as u64 + 1;
-        let plan =
-            DecisionPlan { node: id(racer.node), shard: PARTITION.shard(), layout, peers, leader, limits };
-        let requests = racer.wish.requests(number);
+        let node = id(racer.node);
+        let may_offer = racer.offers;
+        let plan = DecisionPlan { node, shard: PARTITION.shard(), layout, peers, leader, limits, may_offer };
+        let requests = racer.wish.requests(number, &self.nodes[racer.node]);
         let (decision, effects) = Decision::start(self.nodes[racer.node].term, plan, requests);
         self.node(racer.node).deciding = Some((number, decision));
         self.run(racer.node, number, effects);
@@ -450,7 +499,7 @@ impl Cluster {
                 leader::Effect::Ask { phase, node, request } => {
                     self.send(at, usize::from(node.0[0]) - 1, Body::Register { racer, phase, request });
                 }
-                leader::Effect::Store(phase, states) => {
+                leader::Effect::Store(phase, states, _) => {
                     self.send(at, at, Body::Store { racer, phase, states });
                 }
                 leader::Effect::HandOver(register) => {
@@ -491,6 +540,7 @@ impl Cluster {
             (Wish::Read, Ok(results)) => {
                 self.reads.insert(racer, results.iter().map(|result| !result.values.is_empty()).collect());
             }
+            (Wish::Take, Ok(results)) if results.is_empty() => _ = self.found_nothing.insert(racer),
             _ => {}
         }
         self.outcomes[racer] = Some(outcome.map(drop));
@@ -514,6 +564,7 @@ impl Cluster {
             peers: self.peers(at, racer).into_iter().map(id).collect(),
             leader: number as u64,
             limits: ShardLimits::default(),
+            may_offer: false,
         };
         let (decision, effects) = Decision::settle(self.nodes[at].term, plan, register);
         self.node(at).deciding = Some((number, decision));
@@ -536,7 +587,11 @@ impl Cluster {
         let (request, staged) = match &message.body {
             Body::Register { request, .. } => {
                 let is_sole = layout.is_sole_holder(id(message.to), PARTITION.shard());
-                let staged = shard.stage_register(NOW, request, is_sole, &mut read, &|_| Ok(outcome.clone()));
+                let item = ItemKey { partition: PARTITION.hash, sort_key: sort_key(ITEM) };
+                let is_unlisted = request.heads().iter().any(|head| head.keys.is_empty());
+                let unlisted = Vec::from_iter((is_unlisted && !rows[ITEM].is_tombstone()).then_some(item));
+                let outcome = &|_| Ok(outcome.clone());
+                let staged = shard.stage_register(NOW, request, is_sole, &mut read, outcome, Some(&unlisted));
                 (u64::MAX, staged.map(|(staged, replied)| (reply = Some(replied), staged).1))
             }
             Body::Settle { .. } => return,

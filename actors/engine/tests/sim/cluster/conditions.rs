@@ -141,6 +141,11 @@ impl Conditions {
     ) {
         let key = (proposal.origin, id.time);
         self.accepting.insert(decision, key);
+        // A leader may use the id of an offer that it has withdrawn.
+        if self.proposals.get(&key).is_some_and(|earlier| earlier.proposal != *proposal) {
+            let withdrawn = self.proposals.remove(&key);
+            assert!(withdrawn.is_some_and(|earlier| !earlier.is_chosen), "an id names one chosen proposal");
+        }
         let new = || Proposed {
             decision,
             proposal: proposal.clone(),

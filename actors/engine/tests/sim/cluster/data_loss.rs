@@ -80,7 +80,7 @@ impl Cluster {
     }
 
     /// Whether data loss detection lets a shard vote. A sole replica always may, because no peer could detect a loss.
-    fn is_allowed_to_vote(&self, node: usize, shard: usize) -> bool {
+    pub(super) fn is_allowed_to_vote(&self, node: usize, shard: usize) -> bool {
         let process = self.machines[node].process.as_ref();
         process.is_some_and(|process| process.data_loss.data_state().may_vote())
             || self.is_sole_replica(node, shard)

@@ -309,10 +309,12 @@ impl Body {
         }
     }
 
-    /// Whether the network may duplicate the request. A duplicate of a write would be a second write.
+    /// Whether the network may duplicate the request. A duplicate of a write would be a second write, and one of an
+    /// offer would take back its refusal.
     fn may_come_twice(&self) -> bool {
         match self {
             Body::Ask(_, Ask::Coordinate { .. } | Ask::Subscribe { .. })
+            | Body::Ask(_, Ask::Register { request: RegisterRequest::Prepare { offer: Some(_), .. }, .. })
             | Body::Tell(Tell::Signal { .. } | Tell::Unsubscribe { .. }) => false,
             Body::Ask(
                 _,

@@ -18,9 +18,13 @@ use troupe_control::layout::Layout;
 use troupe_replication::transact::core::{
     Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId, leaders,
 };
-use troupe_replication::transact::{LeaderTime, QueuedTransaction, RequestOutcome, group_size};
+use troupe_replication::transact::{
+    LeaderTime, QueuedTransaction, RequestOutcome, group_size, list_candidates,
+};
 use troupe_replication::write::core::write_plan;
-use troupe_shard::{self, RegisterReply, RegisterRequest, RequestId, States, UnknownCause, WriteError};
+use troupe_shard::{
+    self, HeadScan, RegisterReply, RegisterRequest, RequestId, States, UnknownCause, Verdict, WriteError,
+};
 use troupe_store::outcomes;
 
 /// The percentage of requests that go to the replicas in a random order, as if nodes disagreed about who is up.
@@ -161,9 +165,13 @@ impl Cluster {
             peers,
             leader,
             limits: SHARD_LIMITS,
+            may_offer: !leader.is_multiple_of(4),
         };
-        let (core, effects) =
-            Decision::start(term, plan, group.iter().map(|waiting| waiting.request.clone()).collect());
+        let mut requests: Vec<_> = group.iter().map(|waiting| waiting.request.clone()).collect();
+        if leader.is_multiple_of(3) && !self.is_settling() {
+            self.list_own_candidates(node, shard, term, &mut requests);
+        }
+        let (core, effects) = Decision::start(term, plan, requests);
         self.calls_made += 1;
         let number = self.calls_made;
         self.note(
@@ -174,6 +182,25 @@ impl Cluster {
             queue.deciding = Some(Deciding { number, core, layout, group, seen: Box::default() });
         }
         self.run_leader_effects(node, Place { shard, number }, effects)
+    }
+
+    /// Replaces the candidates of the takes by those of the leader's replica, if that is complete. All jobs count as due.
+    fn list_own_candidates(
+        &self,
+        node: usize,
+        shard: usize,
+        term: LeaderTerm,
+        requests: &mut [QueuedTransaction],
+    ) {
+        let machine = &self.machines[node];
+        let (Some(process), Ok(snapshot)) = (&machine.process, machine.disk.store.snapshot()) else { return };
+        if self.is_allowed_to_vote(node, shard) && process.shards[shard].status().may_vote() {
+            let now =
+                LeaderTime { wall: self.wall(node), cluster: self.wall(node).into(), jobs: WallMs(u64::MAX) };
+            let finished = term.finished_time().max(process.shards[shard].register().finished_time());
+            requests.iter_mut().for_each(|request| request.candidates = None);
+            list_candidates(&snapshot, requests, now, finished);
+        }
     }
 
     pub(super) fn leader_steps(&mut self, node: usize, step: LeaderStep) -> Result<(), Violation> {
@@ -244,8 +271,16 @@ impl Cluster {
             match effect {
                 Effect::Ask { phase, node: replica, request } => {
                     let version = deciding.layout.version().number;
-                    if let RegisterRequest::Accept { id, proposal, .. } = &request {
-                        let outcomes = deciding.core.proposed().unwrap_or_default();
+                    let proposed = match &request {
+                        RegisterRequest::Accept { id, lineage, .. } => Some((id, lineage)),
+                        RegisterRequest::Prepare { offer, .. } => {
+                            offer.as_ref().map(|offer| (&offer.accepted, &offer.lineage))
+                        }
+                    };
+                    if let Some(((id, lineage), proposal)) = proposed.zip(request.proposal()) {
+                        // A proposal that only outranks another one is not in its own lineage.
+                        let has_requests = lineage.verdict(*id, proposal.previous) == Some(Verdict::Finished);
+                        let outcomes = deciding.core.proposed().filter(|_| has_requests).unwrap_or_default();
                         let senders = deciding.group.iter().map(|waiting| waiting.sender.clone());
                         let requests = senders.zip(outcomes.iter().cloned()).collect();
                         self.conditions.proposed(deciding.number, *id, proposal, requests, &deciding.seen);
@@ -266,7 +301,7 @@ impl Cluster {
                     let late_us = self.random.between(200, 100_000);
                     self.later(node, late_us, place, Event::Late);
                 }
-                Effect::Store(phase, states) => {
+                Effect::Store(phase, states, _) => {
                     let seen = deciding.seen.clone();
                     let known = self.chosen(place.number, &states, &seen)?;
                     self.inside(
@@ -384,7 +419,7 @@ impl Cluster {
         }
         let mut known = Box::<Histories>::default();
         if let RegisterRequest::Prepare { items, .. } = request {
-            let items = items.iter().filter_map(|(key, _)| ItemIndex::of(key));
+            let items = items.iter().filter_map(|item| ItemIndex::of(&item.key));
             items.for_each(|at| known.join(at, &self.known_to_shard(node, at)));
         }
         let id = self.request_to_shard(node, shard, Origin::Register(caller));
@@ -393,11 +428,19 @@ impl Cluster {
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
         let outcome = |id| outcomes::lookup(&machine.disk.store.snapshot()?, SHARDS[shard], id);
-        let (staged, reply) =
-            match process.shards[shard].stage_register(now, request, is_sole, &mut read, &outcome) {
-                Ok(staged) => staged,
-                Err(error) => return self.shard_answers(node, shard, id, Err(error)),
-            };
+        let snapshot = machine.disk.store.snapshot().ok();
+        let unlisted = snapshot.and_then(|snapshot| HeadScan::new(&snapshot).unlisted(request.heads()));
+        let (staged, reply) = match process.shards[shard].stage_register(
+            now,
+            request,
+            is_sole,
+            &mut read,
+            &outcome,
+            unlisted.as_deref(),
+        ) {
+            Ok(staged) => staged,
+            Err(error) => return self.shard_answers(node, shard, id, Err(error)),
+        };
         let is_stored = reply == RegisterReply::Finished;
         process.leading.replies.insert((shard, id), (Ok(reply), known));
         let changes = match request {

@@ -1,6 +1,6 @@
 //! What must hold in every state.
 
-use super::{COUNTERS, Cluster, ITEM, Node, Wish};
+use super::{COUNTERS, Cluster, ITEM, Node, Racer, Wish};
 use troupe_shard::WriteError;
 
 /// The promise that is broken, if one is.
@@ -17,13 +17,20 @@ impl Cluster {
             )?;
             require(*error != WriteError::IdExpired || self.purges > 0, "an id expires only by a purge")?;
         }
+        let saw_all = self.found_nothing.iter().all(|racer| self.acknowledged_before[*racer] == 0);
+        require(saw_all, "a take sees what was acknowledged before it")?;
         self.check_creations()?;
         self.check_copies()?;
         self.check_reads()
     }
 
+    /// Whether a racer has won, or one whose leader may make an offer has lost.
     pub(crate) fn has_winner(&self) -> bool {
-        self.acknowledged().any(|wish| matches!(wish, Wish::Create | Wish::Count { .. }))
+        let has_lost = |(outcome, racer): (&_, &Racer)| {
+            racer.offers && matches!(outcome, &Some(Err(WriteError::ConditionFailed(_))))
+        };
+        self.acknowledged().any(|wish| matches!(wish, Wish::Create | Wish::Count { .. } | Wish::Take))
+            || self.outcomes.iter().zip(self.racers).any(has_lost)
     }
 
     pub(super) fn acknowledged(&self) -> impl Iterator<Item = Wish> {

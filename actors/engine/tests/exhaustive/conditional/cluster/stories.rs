@@ -53,8 +53,14 @@ fn a_plain_write_does_not_spread_what_a_sole_replica_has_yet_to_commit() {
     let Body::Register { request, .. } = &cluster.messages[0].body else { panic!("the leader proposes") };
     for outcome in [Ok(()), Err(PersistError::Fenced)] {
         let mut node = Node::clone(&cluster.nodes[0]);
-        let staged =
-            node.shard.stage_register(NOW, request, true, &mut |_| Ok(None), &|_| Ok(KnownOutcome::Unseen));
+        let staged = node.shard.stage_register(
+            NOW,
+            request,
+            true,
+            &mut |_| Ok(None),
+            &|_| Ok(KnownOutcome::Unseen),
+            None,
+        );
         let effects = node.shard.step(Event::Submit { request: RequestId(0), staged: staged.unwrap().0 });
         let [Effect::Persist { batch, .. }] = effects[..] else { panic!("{effects:?}") };
         let refusal =

@@ -1,0 +1,78 @@
+//! The first keys of a range that have a value. A leader lists them for a take, and another replica checks the list.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::ops::{Bound, ControlFlow};
+use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::{HEAD_SCAN_COST_MAX, ITEM_COST, SORT_KEY_BYTES_MAX};
+use troupe_causality::Item;
+use troupe_store::Snapshot;
+use troupe_store::range::KeyRange;
+
+/// The keys of a range that have a value at the leader's replica.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RangeHead {
+    pub partition: PartitionHash,
+    pub range: KeyRange,
+    pub keys: BTreeSet<SortKey>,
+}
+
+/// Scans ranges of one snapshot, which share the limit [`HEAD_SCAN_COST_MAX`].
+pub struct HeadScan<'s, S> {
+    snapshot: &'s S,
+    cost: usize,
+}
+
+impl RangeHead {
+    /// Whether it belongs to `shard`, and its bounds are no longer than keys.
+    pub(super) fn is_of(&self, shard: ShardIndex) -> bool {
+        let is_short = |bound: &Bound<Vec<u8>>| match bound {
+            Bound::Included(key) | Bound::Excluded(key) => key.len() <= SORT_KEY_BYTES_MAX,
+            Bound::Unbounded => true,
+        };
+        self.partition.shard() == shard && is_short(&self.range.low) && is_short(&self.range.high)
+    }
+}
+
+impl<'s, S: Snapshot> HeadScan<'s, S> {
+    pub fn new(snapshot: &'s S) -> HeadScan<'s, S> {
+        HeadScan { snapshot, cost: 0 }
+    }
+
+    /// Visits the items that have a value, expired or not, until `visit` breaks. `None` if a row cannot be read, or the
+    /// limit is reached first.
+    pub fn values(
+        &mut self,
+        partition: PartitionHash,
+        range: &KeyRange,
+        mut visit: impl FnMut(SortKey, Item<'s>) -> ControlFlow<()>,
+    ) -> Option<()> {
+        let cost = &mut self.cost;
+        let mut has_failed = false;
+        let scanned = self.snapshot.scan_items_skipping_runs(partition, range, &mut |key, row| {
+            let item = row.ok().map(|row| row.item).filter(|_| *cost <= HEAD_SCAN_COST_MAX);
+            *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
+            if item.as_ref().is_some_and(Item::is_tombstone) {
+                return ControlFlow::Continue(());
+            }
+            let found = SortKey::new(key).ok().zip(item);
+            has_failed = found.is_none();
+            found.map_or(ControlFlow::Break(()), |(key, item)| visit(key, item))
+        });
+        scanned.ok().filter(|()| !has_failed)
+    }
+
+    /// The items within `heads` that have a value here and are not listed. `None` as for [`HeadScan::values`].
+    pub fn unlisted(mut self, heads: &[RangeHead]) -> Option<Vec<ItemKey>> {
+        let mut unlisted = Vec::new();
+        for RangeHead { partition, range, keys } in heads {
+            self.values(*partition, range, |sort_key, _| {
+                if !keys.contains(&sort_key) {
+                    unlisted.push(ItemKey { partition: *partition, sort_key });
+                }
+                ControlFlow::Continue(())
+            })?;
+        }
+        Some(unlisted)
+    }
+}
