@@ -96,7 +96,7 @@ benchmarks() {
     # The benchmark installs etcd and Redis itself, with apt.
     "${gateway[@]}" --others --threads --items 1000 --deleted 1000 --claimed 100 | tee "$scratch/gateway"
     "${gateway[@]}" --no-disk-probe --others --cluster 3 --deleted 1000 \
-        --only idle,read,insert,create,replace,batch,scatter,range,lone-read,lone-insert,deletions
+        --only idle,read,insert,create,replace,set,batch,scatter,range,lone-read,lone-insert,deletions
     "${gateway[@]}" --no-disk-probe --cluster 3 --only insert,counter,queue --claimed 100
     "${gateway[@]}" --no-disk-probe --only users --attack-percent 1 --span 0.1
     "${gateway[@]}" --no-disk-probe --only users --attack-percent 1 --span 0.1 --cluster 3 --attacks conditions

@@ -74,9 +74,10 @@ pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
         Operation::Read(key) | Operation::ReadSiblings(key) => {
             post("kv/range", &format!(r#"{{"key":"{}"}}"#, name(key)))
         }
-        Operation::Insert(key) | Operation::SortedInsert(key) | Operation::Update(key, _) => {
-            post("kv/put", &put(key))
-        }
+        Operation::Insert(key)
+        | Operation::SortedInsert(key)
+        | Operation::Update(key, _)
+        | Operation::Set(key) => post("kv/put", &put(key)),
         Operation::Create(key) => {
             let is_absent = format!(r#"{{"key":"{}","target":"CREATE","createRevision":"0"}}"#, name(key));
             post("kv/txn", &format!(r#"{{"compare":[{is_absent}],"success":[{}]}}"#, step(key)))

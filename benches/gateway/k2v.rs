@@ -39,6 +39,10 @@ impl Client {
                 self.render(self.insert(key, value).with(TOKEN, token), "*/*")
             }
             Operation::Create(key) => self.render(self.insert(key, value).with("if-none-match", "*"), "*/*"),
+            Operation::Set(Key { partition, sort }) => {
+                let ops = format!(r#""ops":[{{"sk":"{sort}","set":"{}"}}]"#, base64(value));
+                self.post_with_id(partition, "transact", &ops)
+            }
             Operation::Replace(key) => {
                 self.write(key);
                 self.render(self.insert(key, value).with("if-match", "*"), "*/*")

@@ -201,7 +201,10 @@ fn workloads() -> PossibleValuesParser {
         (deletions::NAME, "`limit=1` behind a long run of deleted items"),
         (transactions::COUNTER, "Fifty clients on one counter: `add` with ids, beside read and `If-Match`"),
         (transactions::IDS, "`create` with and without request ids"),
-        (transactions::QUEUE, "Leased takes and acknowledgements by 1, 10 and 100 workers on one queue"),
+        (
+            transactions::QUEUE,
+            "Leased takes and acknowledgements by 1, 10 and 100 workers on one queue, beside `set`",
+        ),
         (polls::NAME, "Memory of waiting polls on a single node; with a cluster, only if named"),
         (
             footprint::NAME,

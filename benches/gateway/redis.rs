@@ -40,7 +40,7 @@ pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
     };
     match operation {
         Operation::Read(key) | Operation::ReadSiblings(key) => command("GET", [name(key)]),
-        Operation::Insert(key) | Operation::Update(key, _) => command("SET", item(key)),
+        Operation::Insert(key) | Operation::Update(key, _) | Operation::Set(key) => command("SET", item(key)),
         Operation::Create(key) => command("SET", [name(key), value.to_vec(), "NX".into()]),
         Operation::Batch(keys) => command("MSET", keys.iter().flat_map(item)),
         Operation::SortedInsert(key) => add_sorted(std::slice::from_ref(key)),

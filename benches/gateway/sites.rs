@@ -9,6 +9,7 @@ use std::io::BufRead;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use troupe_harness::network::{self, Network, Sites};
 use troupe_harness::{
@@ -42,9 +43,10 @@ enum Call {
     PollRange,
     Set,
     Take,
+    Count,
 }
 
-const ROWS: [(Call, &str); 9] = [
+const ROWS: [(Call, &str); 10] = [
     (Call::Insert, "insert"),
     (Call::Read, "read"),
     (Call::Range, "range of 100 items"),
@@ -54,6 +56,7 @@ const ROWS: [(Call, &str); 9] = [
     (Call::PollRange, "PollRange wakes, likewise"),
     (Call::Set, "`set`"),
     (Call::Take, "take with a lease"),
+    (Call::Count, "`incr` beside one at each other site"),
 ];
 
 /// Makes a call at a site, and returns its duration. `None` if the server has no such call.
@@ -159,8 +162,8 @@ fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Pa
     });
     let has_transactions = program == options.program;
     column(options, network, &|call, site| {
-        let is_known = has_transactions || !matches!(call, Call::Set | Call::Take);
-        is_known.then(|| time_k2v(call, &clients[site], clients[(site + 1) % SITES].clone()))
+        let is_known = has_transactions || !matches!(call, Call::Set | Call::Take | Call::Count);
+        is_known.then(|| time_k2v(call, &clients, site))
     })
 }
 
@@ -215,11 +218,35 @@ fn configure(network: &Network, site: usize, folder: &Path) -> PathBuf {
     file
 }
 
-/// `far` is a client at another site.
-fn time_k2v(call: Call, client: &Client, far: Client) -> Duration {
-    let post = |pk: &str, name: &str, body: Value| {
-        client.call(client.request("POST", Some(pk), &[(name, "")]).with_body(body.to_string())).expect(200)
+fn post(client: &Client, pk: &str, name: &str, body: &Value) -> Response {
+    client.call(client.request("POST", Some(pk), &[(name, "")]).with_body(body.to_string())).expect(200)
+}
+
+/// The median time of an addition at `site`, while all sites add to one counter without a pause.
+fn time_additions(clients: &[Client], site: usize) -> Duration {
+    let add = |client: &Client| {
+        post(client, "counter", "transact", &json!({ "id": request_id(), "ops": [{ "sk": "n", "add": 1 }] }))
     };
+    let is_done = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for other in (1..SITES).map(|step| clients[(site + step) % SITES].clone()) {
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    add(&other);
+                }
+            });
+        }
+        let mut times = [(); 5].map(|()| timed(|| add(&clients[site])));
+        is_done.store(true, Ordering::Relaxed);
+        times.sort_unstable();
+        times[times.len() / 2]
+    })
+}
+
+fn time_k2v(call: Call, clients: &[Client], site: usize) -> Duration {
+    let client = &clients[site];
+    let far = clients[(site + 1) % SITES].clone();
+    let post = |pk: &str, name: &str, body: Value| post(client, pk, name, &body);
     let wake = |poll: Request, sk: String| {
         let mut waiting = client.begin(poll);
         woken_after(
@@ -255,6 +282,7 @@ fn time_k2v(call: Call, client: &Client, far: Client) -> Duration {
             let body = json!({ "id": request_id(), "ops": [{ "sk": "a", "set": base64(VALUE) }] });
             timed(|| post("set", "transact", body))
         }
+        Call::Count => time_additions(clients, site),
         Call::Take => {
             post(
                 "queue",
@@ -317,7 +345,7 @@ fn time_etcd(call: Call, member: SocketAddr, far: SocketAddr) -> Option<Duration
                 || assert!(lines.any(|line| line.contains("\"events\"")), "the watch has ended"),
             ));
         }
-        Call::Index | Call::Take => return None,
+        Call::Index | Call::Take | Call::Count => return None,
     };
     Some(timed(|| ask_etcd(member, path, &body)))
 }

@@ -40,7 +40,8 @@ pub(crate) fn print(options: &Options, node: &Node) {
         let rounds: Vec<_> =
             (0..options.rounds.get()).map(|round| queue_round(options, node, round)).collect();
         let rows = [0, options.claimed].map(|claimed| WORKERS.map(|workers| format!("{workers}, {claimed}")));
-        print_runs("take and acknowledge: workers, claimed jobs", "job", rows.as_flattened(), &rounds);
+        let rows = [&["`set`, for comparison".to_owned()], rows.as_flattened()].concat();
+        print_runs("take and acknowledge: workers, claimed jobs", "job", &rows, &rounds);
     }
 }
 
@@ -168,12 +169,25 @@ fn create(options: &Options, node: &Node, round: usize, has_ids: bool) -> Run {
     timed(options, node, || load.try_run(node.server.address, &requests, Order::Once))
 }
 
-/// Measures each number of workers on a new queue, and again after many of its jobs were claimed.
+/// The load of the workload `set`.
+fn set(options: &Options, node: &Node, round: usize) -> Run {
+    let load = options.load();
+    let client = k2v::Client::new(node);
+    let request = |n: usize| {
+        let key = Key { partition: format!("set-{}", n % options.partitions), sort: format!("{round}-{n}") };
+        client.request(&Operation::Set(key), &VALUE)
+    };
+    let count = Workload::Set.request_count(load.warm_up_seconds + load.seconds, options.partitions);
+    let requests: Vec<_> = (0..count).map(request).collect();
+    timed(options, node, || load.try_run(node.server.address, &requests, Order::Once))
+}
+
+/// Measures `set`, then each number of workers on a new queue, and again after many of its jobs were claimed.
 fn queue_round(options: &Options, node: &Node, round: usize) -> Vec<Run> {
     let queue = format!("jobs-{round}");
     let load = options.load();
     let mut missing = (JOBS_PER_SECOND * (load.warm_up_seconds + load.seconds)).ceil() as usize;
-    let mut runs = Vec::new();
+    let mut runs = vec![set(options, node, round)];
     for claimed in [0, options.claimed] {
         enqueue(node, &queue, claimed);
         claim(node, &queue, claimed);

@@ -25,6 +25,8 @@ pub(crate) enum Workload {
     Create,
     /// Each connection overwrites an item of its own with `If-Match: *`; also runs `insert`, in the same rounds
     Replace,
+    /// Transactions with an id that set a new item, beside etcd's puts; also runs `insert`, in the same rounds
+    Set,
     /// Inserts whose keys grow, as those of a log or a mailbox
     Log,
     /// Inserts whose keys have no order
@@ -65,6 +67,7 @@ pub(crate) enum Operation {
     Update(Key, Option<String>),
     Create(Key),
     Replace(Key),
+    Set(Key),
     Batch(Vec<Key>),
     /// A batch in one partition whose items ranges will read.
     SortedBatch(Vec<Key>),
@@ -81,7 +84,7 @@ impl Workload {
     }
 
     pub(crate) fn is_conditional(self) -> bool {
-        matches!(self, Workload::Create | Workload::Replace)
+        matches!(self, Workload::Create | Workload::Replace | Workload::Set)
     }
 
     /// Whether etcd and Redis run it too.
@@ -127,9 +130,12 @@ impl Workload {
             Workload::Replace => CONNECTIONS,
             Workload::Batch | Workload::Scatter => at_rate(6_000.0),
             Workload::LoneInsert => at_rate(20_000.0),
-            Workload::Insert | Workload::Create | Workload::Log | Workload::Random | Workload::Mixed => {
-                at_rate(100_000.0)
-            }
+            Workload::Insert
+            | Workload::Create
+            | Workload::Set
+            | Workload::Log
+            | Workload::Random
+            | Workload::Mixed => at_rate(100_000.0),
         }
     }
 
@@ -170,6 +176,7 @@ impl Workload {
             Workload::Insert | Workload::LoneInsert | Workload::Mixed => Operation::Insert(fresh()),
             Workload::Create => Operation::Create(fresh()),
             Workload::Replace => Operation::Replace(fresh()),
+            Workload::Set => Operation::Set(fresh()),
             Workload::Log => Operation::Insert(self.key(spread, format!("log-{round:04}-{n:012}"))),
             Workload::Random => Operation::Insert(self.key(spread, scrambled(round, n))),
             Workload::Batch => batch(0),
