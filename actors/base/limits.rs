@@ -385,8 +385,8 @@ pub const HEDGE_MS: std::ops::RangeInclusive<u64> = 2..=200;
 /// The hedge delay beyond the round trip, before any response was timed.
 pub const HEDGE_MS_DEFAULT: u64 = 50;
 
-/// How long a poll waits until it is subscribed at as many replicas as it needs, in milliseconds. That takes one round
-/// trip of a small message for each replica that is tried, and no flush. Beyond it: 503.
+/// How long a poll waits until it is subscribed at as many replicas as it needs, in milliseconds, plus [`LINK_ROUND_TRIPS`]
+/// for each replica. It takes no flush, and outlasts the link to a replica that hangs. Beyond it: 503.
 pub const SUBSCRIBE_TIMEOUT_MS: u64 = 5_000;
 
 /// If a replica answers a poll's read but refuses its subscription, the poll tries again after this many milliseconds.
@@ -432,8 +432,7 @@ pub const WATCH_CHECK_MS: u64 = 500;
 /// Bytes of partition keys that a watch takes from the index at a time.
 pub const WATCH_INDEX_BYTES_MAX: usize = 16 << 10;
 
-/// Changed partitions that a watch of a bucket reads side by side. They share the bytes of one page. A larger item is read in
-/// its turn.
+/// Partitions that a watch reads side by side. They share the bytes of one page. A larger item is read in its turn.
 pub const WATCH_PARTITIONS_AHEAD: usize = 32;
 
 /// The shortest and the longest time after which a watch renews the seen markers of quiet partitions, in seconds. Between
@@ -443,8 +442,8 @@ pub const WATCH_MARKER_RENEWAL_S: [u64; 2] = [15, 900];
 /// Items that one index listing repairs when it finds that replicas differ. Anti-entropy repairs the rest.
 pub const COUNT_REPAIRS_MAX: usize = 64;
 
-/// How long a read waits for lagging replicas to store its read repair, in milliseconds. Beyond it: 503, because the
-/// result may not be on a quorum.
+/// How long a lagging replica has to store a read repair, in milliseconds: four commits on a slow cluster. The time in transit
+/// does not count. Beyond it: 503, because the result may not be on a quorum.
 pub const READ_REPAIR_TIMEOUT_MS: u64 = 2_000;
 
 // ---- Control plane ----
@@ -507,6 +506,10 @@ pub const CONTROL_TICK_MS: u64 = 250;
 /// Milliseconds between two digest exchanges that a node begins, round-robin over its peers. The next exchange finds a
 /// lost change.
 pub const CONTROL_EXCHANGE_MS: u64 = 1000;
+
+/// After this many milliseconds without news, exchanges slow down until they reach each peer once in that time. They
+/// then only renew the permission to serve, which lasts for [`CUT_OFF_AFTER_MS`].
+pub const CONTROL_QUIET_MS: u64 = 10_000;
 
 /// Each exchange contacts one peer, plus one for every this many peers. A node thus reaches every peer three times
 /// within [`CUT_OFF_AFTER_MS`]. Each contact costs 40 bytes.
@@ -591,6 +594,12 @@ pub const ANSWERS_AWAITED_TICKS: u32 = 3;
 /// Seconds between two saves of the newest commits that peers reported. A crash loses at most this interval and one
 /// save, which could hide only a restored image that is younger than that.
 pub const PEER_COMMITS_SAVE_TICKS: u32 = 2;
+
+/// Seconds in a row in which a node sends the same report of its commits, because a peer with a full inbox drops it.
+pub const COMMIT_REPORT_REPEATS: u32 = 3;
+
+/// Seconds between the further copies of that report.
+pub const COMMIT_REPORT_QUIET_TICKS: u32 = 30;
 
 // ---- Store and journal ----
 
@@ -986,6 +995,14 @@ pub const PING_INTERVAL_MS: u64 = 1000;
 
 /// The same while a request waits for its answer.
 pub const PING_INTERVAL_BUSY_MS: u64 = 500;
+
+/// The same on a bulk link that carries nothing. The request link watches the peer, so this only keeps the connection open
+/// at routers and firewalls.
+pub const PING_INTERVAL_RESTING_MS: u64 = 30_000;
+
+/// The node with the smaller id pings this many milliseconds early, so that the other's ping shares a packet with its pong.
+/// Distance delays every ping alike. More jitter than this only costs packets.
+pub const PING_LEAD_MS: u64 = 50;
 
 /// Default for `rpc_ping_timeout_msec`: how long nothing may arrive after a ping before the link counts as lost, in
 /// milliseconds, plus [`LINK_ROUND_TRIPS`]. This part is for the pauses of a busy peer, which no round trip predicts. With

@@ -6,12 +6,15 @@
 //!
 //! Every byte that arrives is a sign of life, since a pong may wait behind other bytes. The peer enforces the deadlines of
 //! requests, and replies to each one. So a request on a working link needs no estimate of how long its bytes will take.
+//!
+//! Headers are most of an idle link's bytes. So the pings of both sides share packets, and a bulk link *rests* while it
+//! carries nothing: it seldom pings, and its silence does not count.
 
 use super::frame::{self, Frame, FrameError, Head};
 use super::hello::Goodbye;
 use super::outbox::{Encoded, OutgoingMessage, Pending};
 use super::{
-    Environment, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome,
+    Environment, Link, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome,
 };
 use bytes::Bytes;
 use std::time::{Duration, Instant};
@@ -19,8 +22,9 @@ use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::{
     LINK_ANSWER_BYTES_MAX, LINK_BACKLOG_MS, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LINK_SERVED_BYTES_MAX,
-    LINK_SERVED_MAX, LINK_SUSPECT_MS, MESSAGE_BYTES_MAX, MESSAGE_HEAD_BYTES_MAX, PEER_ENVIRONMENTS_MAX,
-    PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
+    LINK_SERVED_MAX, LINK_SUSPECT_MS, LINK_TICK_MS, MESSAGE_BYTES_MAX, MESSAGE_HEAD_BYTES_MAX,
+    PEER_ENVIRONMENTS_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
+    PING_INTERVAL_RESTING_MS, PING_LEAD_MS,
 };
 use troupe_base::request_context::RequestOrigin;
 
@@ -98,8 +102,15 @@ pub(crate) struct Due<A> {
 pub struct LinkProtocol<A> {
     version: u8,
     timeouts: LinkTimeouts,
+    link: Link,
+    /// Whether this side pings first.
+    is_leading: bool,
     opened: Instant,
     last_received: Instant,
+    /// The last tick at which the link was resting.
+    rested: Instant,
+    /// Whether a part of a frame has arrived.
+    is_within_frame: bool,
     pinged: Option<Instant>,
     ticked: Instant,
     /// When the first ping after `last_received` was sent, plus the time for which this node has been paused since.
@@ -118,13 +129,23 @@ pub struct LinkProtocol<A> {
 }
 
 impl<A> LinkProtocol<A> {
-    /// A link on which both sides have agreed on the format version `version`.
-    pub fn new(now: Instant, version: u8, timeouts: LinkTimeouts) -> LinkProtocol<A> {
+    /// A link on which both sides have agreed on the format version `version`. Exactly one side `is_leading`.
+    pub fn new(
+        now: Instant,
+        version: u8,
+        timeouts: LinkTimeouts,
+        link: Link,
+        is_leading: bool,
+    ) -> LinkProtocol<A> {
         LinkProtocol {
             version,
             timeouts,
+            link,
+            is_leading,
             opened: now,
             last_received: now,
+            rested: now,
+            is_within_frame: false,
             pinged: None,
             ticked: now,
             unanswered: None,
@@ -160,11 +181,22 @@ impl<A> LinkProtocol<A> {
         self.unanswered = None;
     }
 
+    /// Records whether the bytes so far end within a frame.
+    pub(crate) fn set_within_frame(&mut self, is_within_frame: bool) {
+        self.is_within_frame = is_within_frame;
+    }
+
     /// Records whether the socket has left anything unwritten. Returns whether the link is working off a backlog.
     pub(crate) fn wrote(&mut self, now: Instant, is_blocked: bool) -> bool {
         self.blocked = is_blocked.then(|| self.blocked.unwrap_or(now));
         let is_lasting = |since| now >= since + Duration::from_millis(LINK_BACKLOG_MS);
         self.blocked.is_some_and(is_lasting) && !self.is_suspected(now)
+    }
+
+    /// See [`crate::LinkState::is_backlogged`].
+    pub(crate) fn is_backlogged(&self, now: Instant) -> bool {
+        let lasting = Duration::from_millis(LINK_BACKLOG_MS)..self.timeouts.transfer;
+        self.blocked.is_some_and(|since| lasting.contains(&now.saturating_duration_since(since)))
     }
 
     /// Handles a frame. `answer_bytes` is the size of the answers that wait to be sent.
@@ -291,16 +323,58 @@ impl<A> LinkProtocol<A> {
         self.unanswered = self.unanswered.map(|sent| sent + paused);
         let timeout = self.timeouts.ping + self.allowance();
         if self.unanswered.is_some_and(|sent| since(sent) >= timeout)
-            || since(self.last_received) >= timeout + Duration::from_millis(PING_INTERVAL_MS)
+            || since(self.last_received.max(self.rested)) >= timeout + Duration::from_millis(PING_INTERVAL_MS)
         {
             return Err(LinkError::Silent(since(self.last_received)));
         }
-        let is_busy = self.pending.is_any_waiting();
-        let interval = Duration::from_millis(if is_busy { PING_INTERVAL_BUSY_MS } else { PING_INTERVAL_MS });
-        let is_due = self.pinged.is_none_or(|pinged| since(pinged) >= interval);
-        let ping = is_due.then(|| self.ping(now));
+        if self.is_resting() {
+            self.rested = now;
+        }
+        let ping = self.until_ping(now).is_zero().then(|| self.ping(now));
         let grace = self.grace(now);
         Ok(Due { ping, expired: self.pending.expired(now, grace).collect() })
+    }
+
+    /// The time from the tick at `now` to the next one. Deadlines and an overdue pong need a finer tick than pings.
+    pub(crate) fn until_tick(&self, now: Instant) -> Duration {
+        let fine = Duration::from_millis(LINK_TICK_MS);
+        if self.pending.is_any_waiting() || self.unanswered.is_some_and(|sent| now >= sent + fine) {
+            return fine;
+        }
+        self.until_ping(now).min(Duration::from_millis(PING_INTERVAL_MS))
+    }
+
+    fn until_ping(&self, now: Instant) -> Duration {
+        let idle_ms = if self.is_resting() { PING_INTERVAL_RESTING_MS } else { PING_INTERVAL_MS };
+        let interval_ms = match self.pending.is_any_waiting() {
+            true => PING_INTERVAL_BUSY_MS,
+            false if self.is_leading => idle_ms - PING_LEAD_MS,
+            false => idle_ms,
+        };
+        let due = self.pinged.map_or(now, |pinged| pinged + Duration::from_millis(interval_ms));
+        due.saturating_duration_since(now)
+    }
+
+    fn is_resting(&self) -> bool {
+        let is_receiving = self.is_within_frame || !self.assembly.is_empty();
+        let is_working = self.pending.is_any_waiting() || self.served > 0;
+        self.link == Link::Bulk && !is_receiving && !is_working && self.unanswered.is_none()
+    }
+
+    /// The number of a ping to send together with a pong, if one would be due soon.
+    pub(crate) fn ping_with_pong(&mut self, now: Instant) -> Option<u64> {
+        let is_recent = |pinged| now < pinged + Duration::from_millis(PING_INTERVAL_BUSY_MS);
+        (!self.is_leading && !self.pinged.is_some_and(is_recent)).then(|| self.ping(now))
+    }
+
+    /// The request link was lost, so the silence of this link counts after all. If it stays, it pings at the next tick.
+    pub(crate) fn doubt(&mut self, now: Instant) -> Result<(), LinkError> {
+        self.pinged = None;
+        let silence = now.saturating_duration_since(self.last_received);
+        if silence >= self.timeouts.ping + self.allowance() && !self.pending.is_any_waiting() {
+            return Err(LinkError::Silent(silence));
+        }
+        Ok(())
     }
 
     /// What every wait for a sign of life adds for the distance. It follows the latest round trip and not an average, because

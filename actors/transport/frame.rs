@@ -45,7 +45,7 @@ pub enum Head {
     Tell {
         subsystem: u8,
     },
-    /// Requests a pong with the same number, and reports the sender's cluster, stores and condition.
+    /// Requests a pong with the same number, and reports the sender's stores and condition. One ping of a link names the cluster.
     Ping {
         sent_us: u64,
         cluster: Option<ClusterId>,

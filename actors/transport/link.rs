@@ -1,5 +1,5 @@
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use troupe_base::format::FormatRange;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
@@ -55,13 +55,17 @@ pub struct LinkState {
     pub is_up: bool,
     /// Whether nothing has arrived after a ping for [`troupe_base::limits::LINK_SUSPECT_MS`].
     pub is_suspected: bool,
+    /// Whether the link has had a backlog, for less than [`LinkTimeouts::transfer`].
+    pub is_backlogged: bool,
     /// The peer's address as `host:port`. `None` if the peer connects to this node and advertises no address.
     pub addr: Option<String>,
     /// The smoothed ping round-trip time in microseconds. `None` before the first pong.
     pub round_trip_us: Option<u64>,
+    /// When the latest pong arrived.
+    pub answered_at: Option<Instant>,
     /// The 95th percentile of recent response times in microseconds, for hedging. `None` before the first answer.
     pub answer_p95_us: Option<u64>,
-    /// Bytes of frames sent to the peer over both links since this node started, as of the latest pong.
+    /// Bytes of frames sent to the peer over both links since this node started, as of a second or two ago.
     pub sent_bytes: u64,
     /// The same for received frames.
     pub received_bytes: u64,

@@ -40,6 +40,8 @@ struct NetworkState {
     /// Keyed with the smaller id first. A pair without an entry is up.
     pairs: BTreeMap<(NodeId, NodeId), MemoryLink>,
     traffic: MemoryTraffic,
+    measures_delays: bool,
+    is_backlogged: bool,
 }
 
 /// The messages sent, whether or not they arrived, except the gossip of membership and the control plane.
@@ -130,6 +132,16 @@ impl MemoryNetwork {
     /// is shortened.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.lock().path(from, to).delay = delay;
+    }
+
+    /// From now on the links report the delays of their paths as round trips. Otherwise they report a microsecond.
+    pub fn measure_delays(&self) {
+        self.lock().measures_delays = true;
+    }
+
+    /// Whether all links report a backlog. They deliver as before.
+    pub fn set_backlogged(&self, is_backlogged: bool) {
+        self.lock().is_backlogged = is_backlogged;
     }
 
     /// Drops everything between two nodes in both directions. The link stays up, like a real one before its timeout.
@@ -330,11 +342,15 @@ impl Transport for MemoryNode {
         let inner = self.network.lock();
         let others = inner.nodes.iter().filter(|(id, _)| **id != self.id);
         let states = others.map(|(id, node)| {
+            let delay = |path| inner.paths.get(&path).map_or(Duration::ZERO, |faults| faults.delay);
+            let round_trip = delay((self.id, *id)) + delay((*id, self.id));
+            let measured_us = u64::try_from(round_trip.as_micros()).ok().filter(|_| inner.measures_delays);
             let state = LinkState {
                 is_up: inner.is_up(self.id, *id),
                 addr: Some("memory:0".to_owned()),
-                round_trip_us: Some(1),
-                answer_p95_us: Some(1),
+                round_trip_us: measured_us.or(Some(1)),
+                answer_p95_us: measured_us.is_none().then_some(1),
+                is_backlogged: inner.is_backlogged,
                 boot: node.boot,
                 environments: node.environments.clone(),
                 ..LinkState::default()

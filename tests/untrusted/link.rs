@@ -5,7 +5,7 @@ use troupe_base::clock;
 use troupe_base::ids::NodeId;
 use troupe_transport::connection::LinkProtocol;
 use troupe_transport::frame::{self, Frame, Head, Read};
-use troupe_transport::{ConnectionSide, HelloCheck, LinkTimeouts, RpcSecret};
+use troupe_transport::{ConnectionSide, HelloCheck, Link, LinkTimeouts, RpcSecret};
 
 /// Processes `bytes` as a peer's frames after the handshake, until one ends the link.
 ///
@@ -13,7 +13,7 @@ use troupe_transport::{ConnectionSide, HelloCheck, LinkTimeouts, RpcSecret};
 /// If the decoder reports a frame that is longer than its input.
 pub(crate) fn feed_peer_bytes(mut bytes: &[u8]) {
     let now = clock::monotonic_now();
-    let mut connection = LinkProtocol::new(now, 1, LinkTimeouts::default());
+    let mut connection = LinkProtocol::new(now, 1, LinkTimeouts::default(), Link::Request, false);
     // Pending requests for answers to refer to.
     (0..3).for_each(|recipient| _ = connection.pending().ask(now, now + Duration::from_secs(1), recipient));
     while let Ok(read) = frame::read(bytes) {

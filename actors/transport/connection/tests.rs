@@ -1,8 +1,6 @@
 use super::*;
 use crate::outbox::Outbox;
-use troupe_base::limits::{
-    LINK_SILENCE_MS_MAX, LINK_TICK_MS, PIECE_BYTES_MAX, PING_TIMEOUT_MS, TRANSFER_MS_DEFAULT,
-};
+use troupe_base::limits::{LINK_SILENCE_MS_MAX, PIECE_BYTES_MAX, PING_TIMEOUT_MS, TRANSFER_MS_DEFAULT};
 
 type Conn = LinkProtocol<&'static str>;
 
@@ -13,8 +11,12 @@ struct Linked {
 
 impl Linked {
     fn new() -> Linked {
+        Linked::of(Link::Request, false)
+    }
+
+    fn of(link: Link, is_leading: bool) -> Linked {
         let now = troupe_base::clock::monotonic_now();
-        Linked { connection: LinkProtocol::new(now, 1, LinkTimeouts::default()), now }
+        Linked { connection: LinkProtocol::new(now, 1, LinkTimeouts::default(), link, is_leading), now }
     }
 
     fn receive(&mut self, head: Head, body: &[u8]) -> Result<Option<Effect<&'static str>>, LinkError> {
@@ -253,6 +255,8 @@ fn a_backlog_is_a_socket_that_stays_behind_while_the_peer_lives() {
     let link = &mut linked.connection;
     assert!(!link.wrote(at(0), true) && !link.wrote(at(900), false) && !link.wrote(at(1000), true));
     assert!(link.wrote(at(1000 + LINK_BACKLOG_MS), true));
+    let moments = [1999, 2000, 999 + TRANSFER_MS_DEFAULT, 1000 + TRANSFER_MS_DEFAULT];
+    assert_eq!(moments.map(|ms| link.is_backlogged(at(ms))), [false, true, true, false]);
     link.ping(at(3000));
     assert!(!link.wrote(at(3000 + LINK_SUSPECT_MS), true));
 }
@@ -276,6 +280,93 @@ fn a_pause_of_this_node_is_not_held_against_the_peer_unless_the_link_was_silent_
         linked.now += Duration::from_millis(pause_ms);
         assert_eq!(linked.connection.tick(linked.now).is_ok(), is_kept, "{pause_ms} ms");
     }
+}
+
+#[test]
+fn the_pings_of_both_sides_come_to_share_packets_at_any_phase() {
+    for phase_ms in (0..1000).step_by(50) {
+        let mut leader = Linked::of(Link::Request, true);
+        let mut follower = Linked::new();
+        let start = follower.now;
+        let mut ticks = [start, start + Duration::from_millis(phase_ms)];
+        let mut alone = 0;
+        let mut shared = 0;
+        for ms in 0..30_000 {
+            let now = start + Duration::from_millis(ms);
+            leader.now = now;
+            follower.now = now;
+            let [leads, follows] = [(&mut leader, 0), (&mut follower, 1)].map(|(side, at)| {
+                if now < ticks[at] {
+                    return None;
+                }
+                let ping = side.connection.tick(now).unwrap().ping;
+                ticks[at] = now + side.connection.until_tick(now);
+                side.connection.heard(now);
+                ping
+            });
+            let is_settled = ms >= 15_000;
+            assert_eq!(follows.and_then(|_| leader.connection.ping_with_pong(now)), None);
+            alone += usize::from(is_settled && follows.is_some());
+            let joins = leads.and_then(|_| follower.connection.ping_with_pong(now));
+            follower.connection.heard(now);
+            shared += usize::from(is_settled && joins.is_some());
+        }
+        assert_eq!((alone, shared), (0, 16), "{phase_ms} ms apart");
+    }
+}
+
+#[test]
+fn an_idle_link_is_suspected_and_lost_on_time_with_the_ticks_that_it_asks_for() {
+    for is_leading in [false, true] {
+        let Linked { mut connection, now: start } = Linked::of(Link::Request, is_leading);
+        let mut now = start;
+        let mut suspected = None;
+        while connection.tick(now).is_ok() {
+            suspected = suspected.or(connection.is_suspected(now).then_some(now));
+            now += connection.until_tick(now);
+        }
+        let ticks = [suspected.unwrap(), now].map(|at| (at - start).as_millis() as u64 / LINK_TICK_MS);
+        assert_eq!(ticks, [LINK_SUSPECT_MS, PING_TIMEOUT_MS].map(|ms| ms / LINK_TICK_MS));
+    }
+}
+
+/// A bulk link that has had its first pong, and has then carried nothing for twenty seconds.
+fn resting() -> Linked {
+    let mut linked = Linked::of(Link::Bulk, false);
+    linked.measure(0);
+    assert_eq!(linked.run(20_000, false), Ok(()));
+    linked
+}
+
+#[test]
+fn a_bulk_link_at_rest_pings_twice_a_minute() {
+    assert_eq!(resting().run(60_000, false), Err(PING_INTERVAL_RESTING_MS - 20_000 + PING_TIMEOUT_MS));
+}
+
+#[test]
+fn a_bulk_link_pings_as_soon_as_it_sends_serves_or_receives() {
+    let uses: [fn(&mut Linked); 4] = [
+        |linked| _ = linked.connection.pending().ask(linked.now, linked.now, "asker"),
+        |linked| _ = linked.request(3, b""),
+        |linked| _ = linked.receive(Head::Piece { is_last: false }, b"long"),
+        |linked| linked.connection.set_within_frame(true),
+    ];
+    for begin in uses {
+        let mut linked = resting();
+        begin(&mut linked);
+        assert_eq!(linked.run(60_000, false), Err(LINK_TICK_MS + PING_TIMEOUT_MS));
+    }
+}
+
+#[test]
+fn a_bulk_link_at_rest_ends_with_a_hang_of_this_node_and_with_the_request_link() {
+    let mut hung = resting();
+    assert!(hung.connection.tick(hung.now + Duration::from_millis(LINK_SILENCE_MS_MAX)).is_err());
+    let mut doubted = resting();
+    assert_eq!(doubted.connection.doubt(doubted.now), Err(LinkError::Silent(Duration::from_secs(20))));
+    doubted.connection.heard(doubted.now);
+    assert_eq!(doubted.connection.doubt(doubted.now), Ok(()));
+    assert_eq!(doubted.run(60_000, false), Err(LINK_TICK_MS + PING_TIMEOUT_MS));
 }
 
 #[test]

@@ -20,6 +20,7 @@ pub(super) struct LinkHandle {
     waker: Arc<AtomicWaker>,
     has_ended: AtomicBool,
     is_retired: AtomicBool,
+    is_doubted: AtomicBool,
     probes: watch::Sender<Probes>,
 }
 
@@ -43,6 +44,7 @@ impl LinkHandle {
             waker: Arc::default(),
             has_ended: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
+            is_doubted: AtomicBool::new(false),
             probes: watch::Sender::default(),
         }
     }
@@ -118,6 +120,17 @@ impl LinkHandle {
     /// Whether [`LinkHandle::retire`] was called.
     pub(super) fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
+    }
+
+    /// Tells a bulk link that the request link was lost.
+    pub(super) fn doubt(&self) {
+        self.is_doubted.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    /// Whether [`LinkHandle::doubt`] was called since the last call.
+    pub(super) fn take_doubt(&self) -> bool {
+        self.is_doubted.swap(false, Ordering::AcqRel)
     }
 
     /// Registers the waker of the link's task.

@@ -361,7 +361,7 @@ impl Hub {
         self.want_dial();
         if link == Link::Request && !matches!(conflict, LinkConflict::Wins(_)) {
             if conflict != LinkConflict::First {
-                services.link(peer, false);
+                self.request_link_lost(services, peer);
             }
             services.link(peer, true);
         }
@@ -386,8 +386,15 @@ impl Hub {
         self.changed();
         self.want_dial();
         if was_present && link == Link::Request {
-            services.link(peer, false);
+            self.request_link_lost(services, peer);
         }
+    }
+
+    fn request_link_lost(&self, services: &Services, peer: NodeId) {
+        if let Ok(bulk) = self.route(peer, Link::Bulk) {
+            bulk.doubt();
+        }
+        services.link(peer, false);
     }
 
     /// Ends the links to `peer` with these serials.

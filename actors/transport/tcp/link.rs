@@ -67,6 +67,7 @@ pub(super) struct LinkTask {
     /// When the link ends, if it is retired in favour of another.
     retires: Option<Instant>,
     has_said_goodbye: bool,
+    has_named_cluster: bool,
     /// Bytes of frames that the peer's published state does not count yet.
     sent_bytes: u64,
     received_bytes: u64,
@@ -97,7 +98,9 @@ impl LinkTask {
         socket: LinkSocket,
     ) -> LinkTask {
         let LinkSocket { stream, incoming, unsent } = socket;
-        let connection = Some(LinkProtocol::new(clock::monotonic_now(), version, hub.timeouts()));
+        let is_leading = hub.own() < peer;
+        let connection =
+            Some(LinkProtocol::new(clock::monotonic_now(), version, hub.timeouts(), link, is_leading));
         LinkTask {
             hub,
             services,
@@ -113,6 +116,7 @@ impl LinkTask {
             probe: (0, 0),
             retires: None,
             has_said_goodbye: false,
+            has_named_cluster: false,
             sent_bytes: 0,
             received_bytes: 0,
         }
@@ -165,8 +169,10 @@ impl LinkTask {
         Ok(())
     }
 
-    fn ping(&self, sent_us: u64) {
-        let cluster = self.hub.cluster();
+    fn ping(&mut self, sent_us: u64) {
+        // The side that joins a cluster last names it to a peer that has one.
+        let cluster = self.hub.cluster().filter(|_| !self.has_named_cluster);
+        self.has_named_cluster |= cluster.is_some();
         let environments = self.hub.environments();
         let condition = self.hub.condition();
         self.send(OutgoingMessage::Link(Head::Ping { sent_us, cluster, environments, condition }));
@@ -176,6 +182,9 @@ impl LinkTask {
         self.is_current()?;
         if self.retires.is_none() && self.handle.is_retired() {
             self.retires = Some(Instant::now() + Duration::from_millis(RETIRED_LINK_MS));
+        }
+        if self.handle.take_doubt() {
+            self.connection()?.doubt(clock::monotonic_now())?;
         }
         while self.tick.as_mut().poll(cx).is_ready() {
             let now = clock::monotonic_now();
@@ -189,18 +198,22 @@ impl LinkTask {
             if let Some(sent_us) = due.ping {
                 self.ping(sent_us);
             }
-            if self.link == Link::Request && self.connection()?.is_suspected(now) {
-                self.hub.roster().note(self.peer, |state| state.is_suspected = true);
+            if self.link == Link::Request {
+                let is_suspected = self.connection()?.is_suspected(now);
+                let is_backlogged = self.connection()?.is_backlogged(now);
+                self.hub.roster().note(self.peer, |state| {
+                    state.is_suspected |= is_suspected;
+                    state.is_backlogged = is_backlogged;
+                });
                 self.hub.publish_soon();
             }
             let allowance = self.connection()?.allowance();
             if self.retires.is_some_and(|end| end + allowance <= Instant::now()) {
                 return Err(LinkEnd::Replaced);
             }
-            // Deadlines need a finer tick than pings.
-            let is_busy = self.connection()?.pending().is_any_waiting();
-            let pause_ms = if is_busy { LINK_TICK_MS } else { PING_INTERVAL_MS };
-            self.tick.as_mut().reset(Instant::now() + Duration::from_millis(pause_ms));
+            self.report_bytes();
+            let pause = self.connection()?.until_tick(now);
+            self.tick.as_mut().reset(Instant::now() + pause);
         }
         Ok(())
     }
@@ -262,6 +275,7 @@ impl LinkTask {
                 self.run(effect)?;
             }
         }
+        self.connection()?.set_within_frame(!incoming.bytes().is_empty());
         let taken_bytes = unread_bytes - incoming.bytes().len();
         self.hub.traffic().received(frames, taken_bytes);
         self.received_bytes += taken_bytes as u64;
@@ -298,6 +312,9 @@ impl LinkTask {
                 }
                 let pings = self.hub.ping_counts().count_ping(self.peer);
                 self.send(OutgoingMessage::Link(Head::Pong { sent_us, pings }));
+                if let Some(own_us) = self.connection()?.ping_with_pong(clock::monotonic_now()) {
+                    self.ping(own_us);
+                }
                 self.hub.roster().note(self.peer, |state| {
                     state.environments = environments;
                     state.condition = condition;
@@ -310,7 +327,6 @@ impl LinkTask {
                 if sent_us >= asked_us {
                     self.handle.probe_answered(number);
                 }
-                self.report_bytes();
                 if self.link != Link::Request {
                     return Ok(());
                 }
@@ -320,6 +336,7 @@ impl LinkTask {
                 self.hub.roster().note(self.peer, |state| {
                     state.round_trip_us = round_trip_us;
                     state.answer_p95_us = answer_p95_us;
+                    state.answered_at = Some(clock::monotonic_now());
                     state.is_suspected = false;
                 });
                 self.hub.publish_soon();

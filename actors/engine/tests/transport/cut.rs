@@ -132,6 +132,35 @@ async fn check_cut(dropped: Dropped) {
     assert_eq!(ask().await, Ok("x".into()));
 }
 
+/// The bulk link rests, so no ping of its own notices the cut.
+#[tokio::test]
+async fn a_request_is_not_lost_on_a_bulk_link_from_before_a_cut() {
+    let server = TcpNode::start(NodeConfig { advertises_addr: false, ..NodeConfig::of(1) });
+    let network = Network::to(server.addr.clone(), Duration::ZERO).await;
+    let peers = vec![PeerAddr { node: None, addr: network.addr.clone() }];
+    let mut dialer = TcpNode::start(NodeConfig { advertises_addr: false, peers, ..NodeConfig::of(2) });
+    let tcp = Arc::clone(&dialer.tcp);
+    let ask = async || loop {
+        match tcp.request(server.node.id, Link::Bulk, Subsystem::Merge, "x".into(), TIMEOUT).await {
+            Err(RequestError::NotSent(_)) => tokio::time::sleep(Duration::from_millis(10)).await,
+            outcome => return outcome,
+        }
+    };
+    dialer.node.wait_for_link(server.node.id, true).await;
+    assert_eq!(ask().await, Ok("x".into()));
+    // The first pongs have arrived by then.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+
+    network.dropped.send_replace(Dropped::Both);
+    dialer.node.wait_for_link(server.node.id, false).await;
+    // Both links have their tasks on one thread, so the bulk link has had its turn after a further ping's time.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let during = tcp.request(server.node.id, Link::Bulk, Subsystem::Merge, "x".into(), TIMEOUT).await;
+    assert_eq!(during, Err(NotSent::NoLink.into()));
+    network.dropped.send_replace(Dropped::Nothing);
+    assert_eq!(ask().await, Ok("x".into()));
+}
+
 #[tokio::test]
 async fn a_network_that_carries_nothing_is_noticed_and_its_return_too() {
     check_cut(Dropped::Both).await;
