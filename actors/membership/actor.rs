@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use troupe_base::clock::WallMs;
+use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::{ClockReport, ClusterClock};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::MEMBERSHIP_INBOX_MAX;
-use troupe_transport::{PeerService, Peers, Refusal, Subsystem};
+use troupe_transport::{LinkState, PeerService, Peers, Refusal, Subsystem};
 
 /// A handle to the current members. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -172,6 +172,18 @@ impl MembershipActor {
         }
     }
 
+    fn tick(&mut self, context: &mut Context<Self>) {
+        let links = self.peers.links();
+        let up = || links.values().filter(|link| link.is_up);
+        let now = monotonic_now();
+        let silences =
+            up().map(|link| link.answered_at.map_or(Duration::MAX, |at| now.saturating_duration_since(at)));
+        let silence = silences.max().unwrap_or_default();
+        let transit = up().map(LinkState::transit).max().unwrap_or_default();
+        self.run(Event::Links { silence, transit }, context);
+        self.run(Event::Tick, context);
+    }
+
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
         let ClockReport { wall, distrusted_ms } = self.time.own_report();
         let now = Now { monotone: self.started.elapsed(), wall, distrusted_ms };
@@ -183,9 +195,7 @@ impl MembershipActor {
                 }
                 Effect::WakeAt(at) => {
                     let after = at.saturating_sub(now.monotone);
-                    let wake =
-                        |actor: &mut Self, context: &mut Context<Self>| actor.run(Event::Tick, context);
-                    let alarm = context.run_later(after, wake);
+                    let alarm = context.run_later(after, Self::tick);
                     self.alarm.replace(alarm).map(|replaced| context.cancel_future(replaced));
                 }
                 Effect::Changed(members) => self.publish(&members),

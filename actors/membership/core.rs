@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{MEMBERS_MAX, MEMBERSHIP_PACKET_BYTES_MAX};
+use troupe_base::limits::{
+    LINK_TICK_MS, MEMBERS_MAX, MEMBERSHIP_PACKET_BYTES_MAX, PEER_CLOCK_DELAY_MS_MAX, PING_INTERVAL_MS,
+};
 
 /// The smallest change of a peer's clock offset that is published, in milliseconds.
 const CLOCK_STEP_MS: u64 = 500;
@@ -57,6 +59,13 @@ pub enum Event {
         from: NodeId,
         /// Its description of itself.
         about: About,
+    },
+    /// The worst times among the links that are up. Reported before each tick.
+    Links {
+        /// How long ago a peer last answered a ping.
+        silence: Duration,
+        /// See [`troupe_transport::LinkState::transit`].
+        transit: Duration,
     },
     /// The time that the last [`Effect::WakeAt`] named has come.
     Tick,
@@ -117,6 +126,15 @@ pub struct MembershipCore {
     announce_at: Duration,
     /// When this node last resumed after a pause.
     resumed_at: Duration,
+    /// The factor of all waits for an answer: 1, unless the links are too slow for [`PROBE_PERIOD`].
+    stretch: f64,
+    /// Until then every linked peer is known to run.
+    vouched_until: Duration,
+    /// Until then no probe is put off, because a link or this node's clock has changed.
+    probes_until: Duration,
+    probed_at: Duration,
+    /// The offsets of this node's wall clock and of its trusted time from the monotonic clock, as last announced.
+    own_clock_ms: Option<[i128; 2]>,
 }
 
 impl MembershipCore {
@@ -136,6 +154,11 @@ impl MembershipCore {
             wake_at: None,
             announce_at: ANNOUNCE_INTERVAL,
             resumed_at: Duration::ZERO,
+            stretch: 1.0,
+            vouched_until: Duration::ZERO,
+            probes_until: Duration::ZERO,
+            probed_at: Duration::ZERO,
+            own_clock_ms: None,
         }
     }
 
@@ -152,9 +175,22 @@ impl MembershipCore {
     /// Handles one event and returns the effects to run.
     pub fn step(&mut self, now: Now, event: Event) -> Vec<Effect> {
         let abandoned = if event == Event::Tick { self.abandoned_suspects(now) } else { Vec::new() };
+        let has_clock_changed = event == Event::Tick && self.has_clock_changed(now);
+        if has_clock_changed || matches!(event, Event::LinkUp(_) | Event::LinkDown(_)) {
+            // Long enough to probe every member twice.
+            let round = PROBE_PERIOD * u32::try_from(2 * self.linked.len()).unwrap_or(u32::MAX);
+            self.probes_until = now.monotone + round.max(QUIET_PROBE_PERIOD);
+        }
+        let is_quiet = event == Event::Tick && self.is_quiet(now.monotone);
+        let stretch = self.stretch;
         let mut runtime =
-            FocaRuntime { now, timers: &mut self.timers, effects: Vec::new(), has_rejoined: false };
+            FocaRuntime { now, stretch, timers: &mut self.timers, effects: Vec::new(), has_rejoined: false };
         let outcome = match event {
+            Event::Links { silence, transit } => {
+                self.vouched_until = now.monotone + PONG_OVERDUE.saturating_sub(silence);
+                self.stretch = transit.div_duration_f64(PROBE_PERIOD).max(1.0);
+                return Vec::new();
+            }
             Event::LinkUp(peer) => {
                 self.linked.insert(peer);
                 runtime.effects.push(Effect::Tell { to: peer, message: Message::About(self.about.clone()) });
@@ -189,6 +225,13 @@ impl MembershipCore {
             Event::Tick => {
                 self.wake_at = None;
                 for timer in runtime.timers.due(now.monotone) {
+                    if matches!(timer, Timer::ProbeRandomMember(_)) {
+                        if is_quiet {
+                            runtime.timers.insert(now.monotone + GOSSIP_PERIOD, timer);
+                            continue;
+                        }
+                        self.probed_at = now.monotone;
+                    }
                     // A timer that fails does not affect the others.
                     let _ = self.foca.handle_timer(timer, &mut runtime);
                 }
@@ -202,11 +245,33 @@ impl MembershipCore {
         if is_time {
             self.announce_at = now.monotone + ANNOUNCE_INTERVAL;
         }
-        if is_time || runtime.has_rejoined {
-            Self::announce_to_linked(&mut self.foca, &self.linked, &mut runtime);
+        if is_time || runtime.has_rejoined || has_clock_changed {
+            Self::announce_to_linked(&mut self.foca, &self.linked, has_clock_changed, &mut runtime);
         }
         let effects = runtime.effects;
         self.finish(now, effects)
+    }
+
+    /// Whether the next probe can wait, because the links' pings show what it would.
+    fn is_quiet(&self, now: Duration) -> bool {
+        let is_confirmed = |(node, member): (NodeId, &Member)| {
+            member.state == if self.linked.contains(&node) { MemberState::Up } else { MemberState::Down }
+        };
+        let until = self.vouched_until.min(self.probed_at + QUIET_PROBE_PERIOD);
+        (self.probes_until..until).contains(&now) && self.members.iter().all(is_confirmed)
+    }
+
+    /// Whether the peers' knowledge of this node's clock is outdated. The caller then announces it.
+    fn has_clock_changed(&mut self, now: Now) -> bool {
+        let offset_ms = i128::from(now.wall.0) - now.monotone.as_millis().cast_signed();
+        let clock_ms = [offset_ms, offset_ms - i128::from(now.distrusted_ms)];
+        let known_ms = self.own_clock_ms.get_or_insert(clock_ms);
+        let has_changed = std::iter::zip(*known_ms, clock_ms)
+            .any(|(known, present)| known.abs_diff(present) > u128::from(PEER_CLOCK_DELAY_MS_MAX));
+        if has_changed {
+            *known_ms = clock_ms;
+        }
+        has_changed
     }
 
     /// The members that have been suspected for too long, marked as down. Only the node that raised a suspicion waits
@@ -219,7 +284,8 @@ impl MembershipCore {
         let is_abandoned = |node: NodeId| {
             let member = self.members.get(node).filter(|member| member.state == MemberState::Suspected);
             member.is_some_and(|member| {
-                now.monotone.saturating_sub(member.since.max(self.resumed_at)) >= SUSPICION_OF_OTHERS
+                now.monotone.saturating_sub(member.since.max(self.resumed_at))
+                    >= SUSPICION_OF_OTHERS.mul_f64(self.stretch)
             })
         };
         let suspects = self.foca.iter_membership_state().filter(|known| known.state() == State::Suspect);
@@ -229,10 +295,16 @@ impl MembershipCore {
             .collect()
     }
 
-    /// Announces this node to every linked peer that it does not consider up, as each may have declared the other down.
-    fn announce_to_linked(foca: &mut Protocol, linked: &BTreeSet<NodeId>, runtime: &mut FocaRuntime<'_>) {
+    /// Announces this node `to_all` linked peers, or to those that it does not consider up, as each may have declared the
+    /// other down.
+    fn announce_to_linked(
+        foca: &mut Protocol,
+        linked: &BTreeSet<NodeId>,
+        to_all: bool,
+        runtime: &mut FocaRuntime<'_>,
+    ) {
         let active: BTreeSet<NodeId> = foca.iter_members().map(|member| member.id().node).collect();
-        for peer in linked.difference(&active) {
+        for peer in linked.iter().filter(|peer| to_all || !active.contains(peer)) {
             // An identity without an address fits into any packet.
             let _ = foca.announce(MemberId::any(*peer), &mut *runtime);
         }
@@ -338,6 +410,7 @@ fn state_of(state: State) -> MemberState {
 /// Collects foca's messages and timers.
 struct FocaRuntime<'c> {
     now: Now,
+    stretch: f64,
     timers: &'c mut Timers,
     effects: Vec<Effect>,
     /// Whether this node was declared down and renewed its identity.
@@ -357,6 +430,11 @@ impl Runtime<MemberId> for FocaRuntime<'_> {
     }
 
     fn submit_after(&mut self, timer: Timer<MemberId>, after: Duration) {
+        let awaits_answer = matches!(
+            timer,
+            Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } | Timer::ChangeSuspectToDown { .. }
+        );
+        let after = if awaits_answer { after.mul_f64(self.stretch) } else { after };
         self.timers.insert(self.now.monotone.saturating_add(after), timer);
     }
 }
@@ -409,8 +487,14 @@ impl Timers {
 }
 
 /// The probe period. A member that has not answered by its end is suspected. It holds a direct and an indirect probe,
-/// which are three round trips, at 300 ms each. No probe waits for a disk, and no request is routed by the verdict.
+/// which are three round trips. If four measured ones take longer, this and the following waits grow in proportion.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
+
+/// The probe period while every member answers the pings of its link. These probes only keep the clocks known.
+const QUIET_PROBE_PERIOD: Duration = Duration::from_secs(10);
+
+/// How long a pong shows that its sender runs: until the next one should have come and been published.
+const PONG_OVERDUE: Duration = Duration::from_millis(PING_INTERVAL_MS + 2 * LINK_TICK_MS);
 
 /// How long a direct probe waits before other members are asked to probe indirectly. A later answer still counts.
 const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage;
 use troupe_base::coverage::Situation;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{ANSWERS_AWAITED_TICKS, MEMBERS_MAX, PEER_COMMITS_SAVE_TICKS};
+use troupe_base::limits::{
+    ANSWERS_AWAITED_TICKS, COMMIT_REPORT_QUIET_TICKS, COMMIT_REPORT_REPEATS, MEMBERS_MAX,
+    PEER_COMMITS_SAVE_TICKS,
+};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_transport::Environment;
 
@@ -84,6 +87,8 @@ pub struct IncarnationCore {
     /// Peers' reports changed. Saving them is not urgent.
     has_unsaved_reports: bool,
     ticks: u32,
+    /// The report of the last heartbeats, and for how many ticks the peers have known it. `None` if one may lack it.
+    reported: Option<(CommitReport, u32)>,
     /// Ticks left before a majority suffices. The peer that knows of a later commit may reply last.
     grace_ticks: u32,
     /// [`Effect::Recover`] waits until the loss is durable.
@@ -128,6 +133,7 @@ impl IncarnationCore {
             is_state_durable: true,
             has_unsaved_reports: false,
             ticks: 0,
+            reported: None,
             grace_ticks: ANSWERS_AWAITED_TICKS,
             is_recovery_pending,
         }
@@ -165,12 +171,14 @@ impl IncarnationCore {
         match event {
             Event::Replicas(replicas) => {
                 self.replicas = replicas;
+                self.reported = None;
                 // The loss also affects shards that the node learns of only now.
                 self.is_recovery_pending |= matches!(self.state.saved, SavedState::Lost(_));
                 self.decide(&mut effects);
             }
             Event::LinkUp(peer) => {
                 self.reconnected.extend(self.linked.replace(peer));
+                self.reported = None;
                 effects.push(Effect::Send { to: peer, message: self.query() });
             }
             Event::LinkDown(peer) => {
@@ -238,6 +246,7 @@ impl IncarnationCore {
     }
 
     fn query_received(&mut self, from: NodeId, report: &CommitReport, effects: &mut Vec<Effect>) {
+        self.reported = None;
         let shares_shards = self.replicas.iter().any(|others| others.contains(&from));
         // The peer's acknowledgements all came over this link, so they are of this boot. Voiding them would fail writes
         // in flight.
@@ -285,10 +294,13 @@ impl IncarnationCore {
                 effects.push(Effect::Send { to: from, message });
             }
             Entry::Occupied(mut heard) => {
+                // A new incarnation has dropped the reports of its peers.
+                self.reported.take_if(|_| heard.get().incarnation != report.incarnation);
                 heard.insert(report);
                 self.has_unsaved_reports = true;
             }
             Entry::Vacant(place) if known < MEMBERS_MAX => {
+                self.reported = None;
                 place.insert(report);
                 self.has_unsaved_reports = true;
             }
@@ -396,11 +408,21 @@ impl IncarnationCore {
             effects.push(Effect::Send { to: *peer, message: self.query() });
         }
         if self.is_state_durable && !matches!(self.state.saved, SavedState::Verifying { .. }) {
+            self.send_heartbeats(effects);
+        }
+    }
+
+    fn send_heartbeats(&mut self, effects: &mut Vec<Effect>) {
+        let report = self.report();
+        let same = self.reported.take().filter(|(last, _)| *last == report);
+        let age_ticks = same.map_or(0, |(_, ticks)| ticks.wrapping_add(1));
+        if age_ticks < COMMIT_REPORT_REPEATS || age_ticks.is_multiple_of(COMMIT_REPORT_QUIET_TICKS) {
             let peers: BTreeSet<NodeId> = self.replicas.iter().flatten().copied().collect();
             for peer in peers.intersection(&self.linked) {
-                effects.push(Effect::Send { to: *peer, message: Message::Heartbeat(self.report()) });
+                effects.push(Effect::Send { to: *peer, message: Message::Heartbeat(report.clone()) });
             }
         }
+        self.reported = Some((report, age_ticks));
     }
 }
 

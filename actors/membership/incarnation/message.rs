@@ -26,7 +26,7 @@ pub enum Message {
         starts: Vec<u64>,
     },
     Reply(QueryReply),
-    /// The node's report, sent every second once verification has ended.
+    /// The node's report, once verification has ended. It is sent within a second of each change.
     Heartbeat(CommitReport),
     /// The reply to a heartbeat that contradicts this recorded report.
     Contradiction(CommitReport),

@@ -34,6 +34,56 @@ fn a_node_that_is_killed_is_down_everywhere_within_ten_seconds() {
     }
 }
 
+/// Three nodes whose links have not changed for so long that they seldom probe.
+fn quiet(seed: u64) -> World {
+    let mut world = converged(3, seed);
+    world.run(20 * SECOND + Duration::from_millis(seed * 211));
+    world
+}
+
+#[test]
+fn nodes_whose_links_answer_seldom_probe_and_still_find_a_hang_within_ten_seconds() {
+    for seed in 0..50 {
+        let mut world = quiet(seed);
+        let before = world.nodes[0].bytes_sent;
+        world.run(60 * SECOND);
+        // Probes and their answers alone would be 15,000 bytes.
+        assert!(world.nodes[0].bytes_sent - before < 4000, "{}", world.nodes[0].bytes_sent - before);
+        world.hang(2);
+        let took = world.time_until(10 * SECOND, |world| world.all_see(2, MemberState::Down));
+        assert!(took.is_some(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_jump_of_a_clock_is_announced_at_once_and_repeated() {
+    for seed in 0..20 {
+        let mut world = quiet(seed);
+        world.nodes[0].clock_ahead_ms = -5000;
+        world.run(Duration::from_millis(300));
+        for by in [1, 2] {
+            let ahead_ms = world.nodes[by].core.members().get(node_id(0)).unwrap().clock_ahead_ms;
+            assert!(ahead_ms.unwrap().abs_diff(-5000) < 100, "seed {seed}: {ahead_ms:?}");
+        }
+        // A setback is believed only if a report after three seconds confirms it.
+        world.run(3 * SECOND);
+        let before = world.nodes[0].bytes_sent;
+        world.run(4 * SECOND);
+        assert!(world.nodes[0].bytes_sent - before >= 4 * 100, "seed {seed}");
+    }
+}
+
+#[test]
+fn no_member_is_suspected_because_its_link_is_slow() {
+    let mut world = converged(3, 1);
+    for latency_ms in (100..=1500).step_by(100) {
+        world.latency = Duration::from_millis(latency_ms);
+        assert_eq!(world.time_until(30 * SECOND, |world| !world.is_converged()), None, "{latency_ms} ms");
+    }
+    world.kill(2);
+    assert!(world.time_until(120 * SECOND, |world| world.all_see(2, MemberState::Down)).is_some());
+}
+
 #[test]
 fn of_two_nodes_one_sees_the_other_go_and_come_back() {
     let mut world = converged(2, 3);

@@ -19,7 +19,9 @@ pub(super) struct Node {
     hangs: bool,
     wake_at: Option<Duration>,
     waiting: VecDeque<Event>,
-    clock_ahead_ms: i64,
+    pub(super) clock_ahead_ms: i64,
+    /// When it stopped answering pings.
+    silent_since: Option<Duration>,
     /// Bytes that it sent.
     pub(super) bytes_sent: u64,
     /// Messages that it dropped.
@@ -30,6 +32,8 @@ pub(super) struct Node {
 pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) now: Duration,
+    /// How long a message takes.
+    pub(super) latency: Duration,
     queue: BTreeMap<(Duration, u64), ScheduledEvent>,
     next: u64,
     cut: BTreeSet<(usize, usize)>,
@@ -38,9 +42,6 @@ pub(super) struct World {
 
 /// The wall clock when a world begins.
 const WALL_START_MS: u64 = 1_700_000_000_000;
-
-/// How long a message takes.
-const LATENCY: Duration = Duration::from_millis(2);
 
 pub(super) fn node_id(node: usize) -> NodeId {
     let mut bytes = [0x5a; 32];
@@ -54,6 +55,7 @@ impl World {
         let mut world = World {
             nodes: Vec::new(),
             now: Duration::ZERO,
+            latency: Duration::from_millis(2),
             queue: BTreeMap::new(),
             next: 0,
             cut: BTreeSet::new(),
@@ -69,6 +71,7 @@ impl World {
                 wake_at: None,
                 waiting: VecDeque::new(),
                 clock_ahead_ms: 0,
+                silent_since: None,
                 bytes_sent: 0,
                 dropped: 0,
             });
@@ -92,6 +95,7 @@ impl World {
     /// Kills a node without notice.
     pub(super) fn kill(&mut self, node: usize) {
         self.nodes[node].is_running = false;
+        self.nodes[node].silent_since = Some(self.now);
         self.nodes[node].waiting.clear();
     }
 
@@ -103,6 +107,7 @@ impl World {
         state.is_running = true;
         state.hangs = false;
         state.wake_at = None;
+        state.silent_since = None;
         state.clock_ahead_ms = clock_ahead_ms;
         self.link(node, 0..self.nodes.len());
     }
@@ -110,11 +115,13 @@ impl World {
     /// Stops a node from running until it resumes.
     pub(super) fn hang(&mut self, node: usize) {
         self.nodes[node].hangs = true;
+        self.nodes[node].silent_since = Some(self.now);
     }
 
     /// Resumes a hung node. The messages queued in its sockets come first.
     pub(super) fn resume(&mut self, node: usize) {
         self.nodes[node].hangs = false;
+        self.nodes[node].silent_since = None;
         while let Some(event) = self.nodes[node].waiting.pop_front() {
             self.step(node, event);
         }
@@ -184,6 +191,11 @@ impl World {
     fn wake(&mut self, node: usize) {
         let state = &self.nodes[node];
         if state.is_running && !state.hangs && state.wake_at.is_some_and(|at| at <= self.now) {
+            // At worst a peer has answered a ping just before it fell silent. Links never go down here.
+            let silent_since = self.nodes.iter().filter_map(|peer| peer.silent_since).min();
+            let is_cut = self.cut.iter().any(|(from, to)| node == *from || node == *to);
+            let silence = if is_cut { Duration::MAX } else { self.now - silent_since.unwrap_or(self.now) };
+            self.step(node, Event::Links { silence, transit: 8 * self.latency });
             self.step(node, Event::Tick);
         }
     }
@@ -192,7 +204,7 @@ impl World {
         self.nodes[from].bytes_sent += message.encode().len() as u64;
         let Some(&to) = self.by_id.get(&to) else { return };
         if !self.cut.contains(&(from, to)) {
-            self.at(self.now + LATENCY, ScheduledEvent::Arrives { from, to, message });
+            self.at(self.now + self.latency, ScheduledEvent::Arrives { from, to, message });
         }
     }
 

@@ -364,3 +364,31 @@ fn a_store_that_is_replaced_during_verification_counts_as_wiped() {
     let since = vec![Environment { id: 6, sequence: 0 }];
     assert_eq!(core.state().saved, SavedState::Verifying { since, is_new: true });
 }
+
+#[test]
+fn a_report_is_sent_three_times_after_any_news_and_then_twice_a_minute() {
+    let mut core = started(10);
+    for event in [Event::LinkUp(B), answer(B, None), answer(C, None), Event::Saved, heartbeat(B, 1)] {
+        core.step(&stores(10), event);
+    }
+    let sent_at = |core: &mut IncarnationCore, sequence| -> Vec<u32> {
+        let is_heartbeat =
+            |effect: &Effect| matches!(effect, Effect::Send { message: Message::Heartbeat(_), .. });
+        (0..40).filter(|_| core.step(&stores(sequence), Event::Tick).iter().any(is_heartbeat)).collect()
+    };
+    assert_eq!(sent_at(&mut core, 10), [0, 1, 2, 30]);
+    core.step(&stores(10), heartbeat(B, 2));
+    assert_eq!(sent_at(&mut core, 10), [20], "a peer's commits are no news");
+    assert_eq!(sent_at(&mut core, 11), [0, 1, 2, 30]);
+    let next = IncarnationId { number: 5, id: 1 };
+    for news in [
+        Event::LinkUp(B),
+        Event::Replicas(BTreeSet::from([BTreeSet::from([B])])),
+        Event::Received { from: B, message: query(report(INCARNATION, 2)) },
+        Event::Received { from: B, message: Message::Heartbeat(report(next, 0)) },
+        heartbeat(C, 1),
+    ] {
+        core.step(&stores(11), news.clone());
+        assert_eq!(sent_at(&mut core, 11), [0, 1, 2, 30], "{news:?}");
+    }
+}

@@ -10,7 +10,7 @@ use crate::invariants::Violation;
 use crate::random::Random;
 use crate::scheduler::Scheduler;
 use std::time::Duration;
-use troupe_membership::{About, Effect, Event, MemberId, MembershipCore, Message, Now};
+use troupe_membership::{About, AdvertisedAddr, Effect, Event, MemberId, MembershipCore, Message, Now};
 
 /// Microseconds between two ticks. The real actor wakes its core exactly when asked. This rate is just high enough for
 /// indirect probes to run before a node is suspected.
@@ -50,7 +50,7 @@ impl Members {
     /// The member of a node that has just started. Its boot number ascends only if its wall clock does.
     pub(super) fn newcomer(&mut self, machine: &Machine) -> Member {
         let boot = machine.wall(self.scheduler.now_us()).0;
-        let own = MemberId::new(machine.id, boot, None);
+        let own = MemberId::new(machine.id, boot, address_of(machine));
         Member { core: MembershipCore::new(own, About::default(), self.random.next()) }
     }
 
@@ -58,6 +58,11 @@ impl Members {
         let delay_us = self.random.between(TICK_US[0], TICK_US[1]);
         self.scheduler.send(delay_us, MemberEvent::Ticks { node, boot });
     }
+}
+
+/// Each process of a machine has another address, as behind a home's router.
+pub(super) fn address_of(machine: &Machine) -> Option<AdvertisedAddr> {
+    AdvertisedAddr::new(&format!("10.{}.0.{}:3901", machine.id.0[0], machine.boot)).ok()
 }
 
 impl Cluster {

@@ -1,9 +1,11 @@
+use crate::cluster::members::address_of;
 use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use troupe_membership::MemberState;
 
 pub(crate) const UP: &str = "at rest, every node reports every running one as up";
 pub(crate) const DOWN: &str = "a node that ended or hangs is reported as down by every running one";
+pub(crate) const MOVED: &str = "at rest, every node knows the present address of every running one";
 
 /// Checks that running nodes report the running ones as up, and the others as down.
 pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
@@ -15,6 +17,13 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
         if published(cluster, node).any(|(_, published)| published != state) {
             let what = format!("node {node}: {:?}", published(cluster, node).collect::<Vec<_>>());
             return Err(Violation { invariant, what });
+        }
+        let machine = &cluster.machines[node];
+        let others = (0..cluster.machines.len()).filter(|other| cluster.is_running(*other));
+        let processes = others.filter_map(|other| cluster.machines[other].process.as_ref());
+        let mut known = processes.filter_map(|process| process.member.core.members().get(machine.id));
+        if cluster.is_running(node) && known.any(|member| member.addr != address_of(machine)) {
+            return Err(Violation { invariant: MOVED, what: format!("node {node}") });
         }
     }
     Ok(())
