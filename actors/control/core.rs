@@ -113,6 +113,9 @@ impl ControlCore {
     }
 
     fn handle(&mut self, event: Event) {
+        if self.is_news(&event) {
+            self.exchanges.record_news(self.uptime_ms);
+        }
         match event {
             Event::Start { token_key, incarnation, has_peers } => {
                 self.own_rows.start(token_key, incarnation);
@@ -143,6 +146,20 @@ impl ControlCore {
                 self.carry_out(action);
             }
             Event::Synced { version, shards } => self.queue_own(OwnUpdate::Synced { version, shards }),
+        }
+    }
+
+    /// Whether an event is more than the routine of nodes that agree.
+    fn is_news(&self, event: &Event) -> bool {
+        match event {
+            Event::Tick { uptime_ms } => !self.status.is_ready(*uptime_ms),
+            Event::Persisted | Event::PersistFailed(_) | Event::Link { .. } => true,
+            Event::Received { envelope, .. } => match envelope.message {
+                ControlMessage::Summary { digest, .. } => digest != self.durable.digests().summary(),
+                ControlMessage::Same { .. } => false,
+                _ => true,
+            },
+            _ => false,
         }
     }
 
@@ -186,6 +203,9 @@ impl ControlCore {
         self.carry_out(action);
         let actions = self.absences.tick(&self.durable, &self.peers, uptime_ms, self.proposals.is_idle());
         self.carry_out(actions);
+        if self.queue.in_flight().is_some() {
+            self.proposals.record_busy_disk();
+        }
         let actions = self.proposals.tick(&self.durable, &mut self.clock, &self.peers, uptime_ms);
         self.carry_out(actions);
         let actions = self.voter.tick(&self.durable);

@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    CONTROL_EXCHANGE_MS, CONTROL_MESSAGE_BYTES_MAX, CONTROL_MESSAGES_PER_EXCHANGE, CONTROL_PEERS_PER_EXCHANGE,
+    CONTROL_EXCHANGE_MS, CONTROL_MESSAGE_BYTES_MAX, CONTROL_MESSAGES_PER_EXCHANGE,
+    CONTROL_PEERS_PER_EXCHANGE, CONTROL_QUIET_MS,
 };
 
 /// Decides when to begin an exchange with which peer.
@@ -30,6 +31,8 @@ pub(super) struct ExchangeSchedule {
     last_peer: NodeId,
     /// The uptime at the last periodic exchange.
     last_ms: u64,
+    /// The uptime at which the nodes may last have differed.
+    news_ms: u64,
 }
 
 impl ExchangeSchedule {
@@ -40,6 +43,7 @@ impl ExchangeSchedule {
             deferred: BTreeSet::new(),
             last_peer: node,
             last_ms: 0,
+            news_ms: 0,
         }
     }
 
@@ -58,9 +62,16 @@ impl ExchangeSchedule {
         self.begun_in_this_tick.iter().copied().collect()
     }
 
+    /// Records a reason why a peer may hold other rows than this node.
+    pub(super) fn record_news(&mut self, uptime_ms: u64) {
+        self.news_ms = uptime_ms;
+    }
+
     /// The next peers in the round robin over `linked`, if a periodic exchange is due.
     pub(super) fn periodic(&mut self, uptime_ms: u64, linked: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        if uptime_ms.saturating_sub(self.last_ms) < CONTROL_EXCHANGE_MS {
+        let is_quiet = uptime_ms.saturating_sub(self.news_ms) > CONTROL_QUIET_MS;
+        let quiet_ms = if is_quiet { CONTROL_QUIET_MS / linked.len().max(1) as u64 } else { 0 };
+        if uptime_ms.saturating_sub(self.last_ms) < CONTROL_EXCHANGE_MS.max(quiet_ms) {
             return Vec::new();
         }
         let count = (1 + linked.len() / CONTROL_PEERS_PER_EXCHANGE).min(linked.len());

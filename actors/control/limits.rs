@@ -4,8 +4,15 @@
 /// to four until the decree is stored here, which ends the pause.
 pub(crate) const OUTBID_PAUSE_FACTOR: u32 = 4;
 
-/// The longest such pause, because the rival may have died. A rival needs less with flushes of 250 ms.
+/// The longest such pause, because the rival may have died or changed nothing.
 pub(crate) const OUTBID_PAUSE_TICKS_MAX: u32 = 8;
+
+/// A pause for a rival lasts until so many ticks in a row have found the node's disk idle. The rival's next request follows
+/// within a round trip and a flush.
+pub(crate) const RIVAL_QUIET_TICKS: u32 = 2;
+
+/// A busy disk prolongs the pause only for this many ticks, since it may have other work.
+pub(crate) const RIVAL_WORK_TICKS_MAX: u32 = 16;
 
 /// An unanswered decree is sent again one tick later for each so many of its bytes, so that its copies do not fill a thin
 /// uplink. That is 0.5 Mbit/s for each peer.

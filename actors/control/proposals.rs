@@ -125,8 +125,14 @@ impl Proposals {
         }
         let number = durable.decided() + 1;
         if voters != BTreeSet::from([self.node]) {
-            let proposer = Proposer::new(self.node, voters, number, clock.next_attempt(durable.state()));
-            return self.open(number, pending, None, Some(proposer));
+            let mut proposer = Proposer::new(self.node, voters, number, clock.next_attempt(durable.state()));
+            let has_rival = durable.acceptor().promised_to(number).is_some_and(|node| node != self.node);
+            if has_rival {
+                proposer.yield_to_rival();
+            }
+            let requests = self.open(number, pending, None, Some(proposer));
+            // A new ballot would undo the rival's flushes. The next tick decides whether to wait longer.
+            return if has_rival { Vec::new() } else { requests };
         }
         if let Some(open) = durable.acceptor().accepted(number) {
             // The only voter accepted this decree, so it is chosen. A node that does not vote proposed it.
@@ -167,8 +173,15 @@ impl Proposals {
         self.open_since = None;
     }
 
-    /// Ends the proposal if its number is decided. `chosen` is the decree of that number, if known. Returns this node's
-    /// decree and its command if it has won.
+    /// See [`Proposer::record_busy_disk`].
+    pub(super) fn record_busy_disk(&mut self) {
+        if let Some(Proposal { proposer: Some(proposer), .. }) = &mut self.proposal {
+            proposer.record_busy_disk();
+        }
+    }
+
+    /// Ends the proposal if its number is decided. `chosen` is the decree of that number, if known. Returns the decree that
+    /// this node must announce, with its command if that has won.
     pub(super) fn settle(
         &mut self,
         durable: &DurableState,
@@ -184,7 +197,8 @@ impl Proposals {
         }
         // Another proposal won. The command is computed again on the new state.
         self.commands.push_front(proposal.pending?);
-        None
+        // This node may have completed the decree of a rival, which waits for it.
+        Some((proposal.proposer?.chosen()?.clone(), None))
     }
 
     /// Answers the caller when a chosen decree cannot be stored. The node stores it once there is space.

@@ -89,7 +89,12 @@ impl StatusTracker {
         let latest = self.agreed_ms.entry(peer).or_default();
         *latest = uptime_ms.max(*latest);
         self.is_turned_away = false;
-        self.is_stale |= !self.reported.as_ref().is_some_and(|status| status.readiness.serves(uptime_ms));
+        self.is_stale |= !self.is_ready(uptime_ms);
+    }
+
+    /// Whether the last reported readiness lets the node serve at this uptime.
+    pub(super) fn is_ready(&self, uptime_ms: u64) -> bool {
+        self.reported.as_ref().is_some_and(|status| status.readiness.serves(uptime_ms))
     }
 
     pub(super) fn record_turned_away(&mut self) {

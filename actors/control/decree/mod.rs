@@ -210,6 +210,11 @@ impl Acceptor {
         self.accepted.as_ref().filter(|_| self.number == number)
     }
 
+    /// The proposer that has the greatest promise for a number.
+    pub(crate) fn promised_to(&self, number: u64) -> Option<NodeId> {
+        (self.number == number).then_some(self.promised.node)
+    }
+
     /// Records that this state may be older than the node's promises, because its disk was lost or restored from a
     /// copy.
     pub fn mark_lost(&mut self) {

@@ -1,5 +1,5 @@
 use super::{Accepted, Ballot, Decree, DecreeMessage};
-use crate::limits::{OUTBID_PAUSE_FACTOR, OUTBID_PAUSE_TICKS_MAX};
+use crate::limits::{OUTBID_PAUSE_FACTOR, OUTBID_PAUSE_TICKS_MAX, RIVAL_QUIET_TICKS, RIVAL_WORK_TICKS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
@@ -39,6 +39,8 @@ pub struct Proposer {
     age_ticks: u32,
     /// Ticks to skip before the requests are sent again.
     pause_ticks: u32,
+    /// Up to this age, a busy disk prolongs the pause for a rival.
+    yields_until_ticks: u32,
 }
 
 impl Proposer {
@@ -61,6 +63,7 @@ impl Proposer {
             chosen: None,
             age_ticks: 0,
             pause_ticks: 0,
+            yields_until_ticks: 0,
         }
     }
 
@@ -105,8 +108,21 @@ impl Proposer {
             self.pause_ticks -= 1;
             return false;
         }
+        self.yields_until_ticks = 0;
         self.pause_ticks = self.proposed.as_deref().map_or(0, Decree::resend_pause_ticks);
         true
+    }
+
+    /// Records that the proposer pauses for a rival.
+    pub(crate) fn yield_to_rival(&mut self) {
+        self.yields_until_ticks = self.age_ticks.saturating_add(RIVAL_WORK_TICKS_MAX);
+    }
+
+    /// Records that the next tick finds the node's disk busy, probably with the requests of a rival.
+    pub(crate) fn record_busy_disk(&mut self) {
+        if self.age_ticks < self.yields_until_ticks {
+            self.pause_ticks = self.pause_ticks.max(RIVAL_QUIET_TICKS);
+        }
     }
 
     /// The requests that have no answer yet.
@@ -142,6 +158,7 @@ impl Proposer {
             }
             DecreeMessage::Refused { number, ballot, promised } if self.is_current(number, ballot) => {
                 coverage::reach(Situation::ProposerOutbid);
+                self.yield_to_rival();
                 // The first tick may have come at once.
                 let whole_ticks = self.age_ticks.saturating_sub(1);
                 self.pause_ticks =

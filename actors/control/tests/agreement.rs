@@ -111,3 +111,17 @@ fn a_peer_that_becomes_intact_is_asked_at_once() {
         "it has been asked"
     );
 }
+
+#[test]
+fn without_news_each_peer_is_visited_every_ten_seconds() {
+    let linked = std::collections::BTreeSet::from([1, 3].map(|number| NodeId([number; 32])));
+    let mut schedule = crate::exchange::ExchangeSchedule::new(NodeId([2; 32]));
+    let mut is_due = |second: &u64| {
+        if *second == 32 {
+            schedule.record_news(32_000);
+        }
+        !schedule.periodic(second * 1000, &linked).is_empty()
+    };
+    let expected = (1..=10).chain([15, 20, 25, 30]).chain(32..=42).chain([47]);
+    assert_eq!((1..50).filter(&mut is_due).collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+}

@@ -637,6 +637,9 @@ fn compete(seed: u64, apart: u64, flush: u64) -> usize {
         for (from, to, envelope) in std::mem::take(&mut cluster.messages) {
             cluster.step(to, Event::Received { from, envelope });
         }
+        if cluster.promises.len() == before + nodes.len() {
+            break;
+        }
         for (at, node) in nodes.iter().copied().enumerate() {
             if step == at as u64 * apart {
                 cluster.create_bucket_at(node);
@@ -657,11 +660,8 @@ fn compete(seed: u64, apart: u64, flush: u64) -> usize {
 
 #[test]
 fn commands_at_distant_nodes_with_slow_disks_do_not_starve_each_other() {
-    let succeeded = |flush| (0..10).map(|apart| compete(apart, apart, flush)).collect::<Vec<_>>();
-    assert_eq!(succeeded(2), [3; 10]);
-    // With flushes of 250 ms, a command may still run out of its ten seconds now and then.
-    let slowest = succeeded(5);
-    assert!(slowest.iter().sum::<usize>() >= 27, "{slowest:?}");
+    let succeeded = |flush| (0..20).map(|apart| compete(apart, apart, flush)).collect::<Vec<_>>();
+    assert_eq!([2, 5].map(succeeded), [[3; 20]; 2]);
 }
 
 #[test]

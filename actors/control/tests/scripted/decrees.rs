@@ -68,6 +68,32 @@ fn an_outbid_proposer_waits_for_the_next_tick() {
 }
 
 #[test]
+fn a_command_leaves_the_number_to_a_rival_for_a_tick_and_for_longer_on_a_slow_disk() {
+    let mut voter = Voter::new();
+    assert_eq!(voter.receive(1, prepare(2)).command(photos()).told("Prepare"), []);
+    assert_eq!(voter.tick(1).told("Prepare"), [1, 2]);
+
+    let mut voter = Voter::new();
+    voter.receive(1, prepare(2)).command(photos());
+    voter.hold_disk().receive(1, accept(2, &named("aaa"))).tick(1);
+    assert_eq!(voter.release_disk().tick(1).told("Prepare"), []);
+    assert_eq!(voter.receive(1, decided(2, &named("aaa"))).told("Prepare"), [1, 2]);
+}
+
+#[test]
+fn a_proposer_that_completes_the_decree_of_a_rival_announces_it() {
+    let mut voter = Voter::new();
+    let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare") else {
+        panic!()
+    };
+    let rivals = Box::new(decree(number, &named("aaa")));
+    let accepted = Some(crate::decree::Accepted { ballot: crate::decree::Ballot::ZERO, decree: rivals });
+    voter.receive(1, ControlMessage::Decree(DecreeMessage::Promise { number, ballot, accepted }));
+    voter.granted_by(&[1], "Accept");
+    assert_eq!((voter.told("Decided"), voter.told("Prepare")), (vec![1, 2], vec![1, 2]));
+}
+
+#[test]
 fn a_proposer_recognises_its_decree_in_rows_that_come_by_gossip() {
     let mut voter = Voter::new();
     voter.command(photos()).granted_by(&[1], "Prepare");
