@@ -24,12 +24,15 @@ use troupe_transport::{DiskState, Goodbye};
 /// of other nodes.
 const CLOCKS_APART_MS: u64 = 60_000;
 
-/// The base interval between updates of the log. Each update queries all other nodes, so larger clusters update less
+/// The base interval between updates of the log. An update may query all other nodes, so larger clusters update less
 /// often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Added to the interval for each other node.
 const LOG_INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
+
+/// While all shards are served and all peers are well, only one in so many updates queries them.
+const LOG_UPDATES_PER_QUERY: u32 = 12;
 
 /// Logs a line when a finding appears and another when it is resolved. Findings that last only seconds, as after a
 /// start, are not logged. Runs forever.
@@ -37,10 +40,15 @@ pub async fn keep_logging(admin: Admin) {
     let identity = |finding: &Finding| (finding.kind, finding.subject.clone());
     let mut before = BTreeSet::new();
     let mut logged = BTreeSet::new();
-    loop {
+    let mut served = 0;
+    for update in (0..LOG_UPDATES_PER_QUERY).cycle() {
         let others = u32::try_from(admin.node.peers().len()).unwrap_or(u32::MAX);
         sleep(LOG_INTERVAL.saturating_add(LOG_INTERVAL_PER_NODE.saturating_mul(others))).await;
-        let findings = all(&admin).await;
+        let is_well = |peer: &PeerInfo| peer.state == PeerLiveness::Up && peer.disk == DiskState::Writable;
+        if update == 0 || served < SHARD_COUNT || !admin.node.peers().values().all(is_well) {
+            served = admin.node.served().await.by_quorum;
+        }
+        let findings = with_served(&admin, async { served }).await;
         for finding @ Finding { kind, text, .. } in &findings {
             if before.contains(&identity(finding)) && logged.insert(identity(finding)) {
                 let level = if kind.severity() == "notice" { log::Level::Info } else { log::Level::Warn };
@@ -57,7 +65,12 @@ pub async fn keep_logging(admin: Admin) {
 
 /// All current findings, the most urgent first. Queries the replicas.
 pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
-    let (served, space) = tokio::join!(admin.node.served(), admin.node.free_space());
+    with_served(admin, async { admin.node.served().await.by_quorum }).await
+}
+
+/// The same, given the number of shards that a quorum serves.
+async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<Finding> {
+    let (served, space) = tokio::join!(served, admin.node.free_space());
     let status = admin.node.status();
     let mut findings = admin.node.report().findings;
     if let Some(removal) = of_removal(admin, &status) {
@@ -67,7 +80,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
         return findings;
     }
     let snapshot = admin.control.snapshot();
-    findings.extend(of_service(admin, &snapshot, served.by_quorum));
+    findings.extend(of_service(admin, &snapshot, served));
     findings.extend(of_service_while_cut_off(admin));
     findings.extend(status.turned_away.iter().filter_map(|(addr, why)| of_refusal(addr, why)));
     findings.extend(of_disk(status.disk, "this node").or_else(|| of_free_space(space?)));
