@@ -172,6 +172,12 @@ impl StreamHandler<IncomingRequest> for AntiEntropyActor {
     fn handle(&mut self, input: IncomingRequest, _: &mut Context<Self>) {
         match input {
             IncomingRequest::Asked { from, question, answer } => {
+                if matches!(*question, AntiEntropyRequest::Copy(..) | AntiEntropyRequest::Fetch(..))
+                    && self.is_backlogged(from)
+                {
+                    // The requester may have disconnected.
+                    return drop(answer.send(AntiEntropyResponse::Declined));
+                }
                 let request = self.requests.next();
                 self.responders.insert(request, answer);
                 self.step(Event::Asked { request, from, question: *question });
@@ -365,7 +371,16 @@ impl AntiEntropyActor {
         }
     }
 
+    /// Whether writes queue up for `peer`. It is sent no states then: they are probably the same, and would slow those down.
+    fn is_backlogged(&self, peer: NodeId) -> bool {
+        self.parts.peers.links().get(&peer).is_some_and(|link| link.is_backlogged)
+    }
+
     fn ask(&self, ask: AskId, peer: NodeId, question: AntiEntropyRequest) {
+        if matches!(question, AntiEntropyRequest::Push(..)) && self.is_backlogged(peer) {
+            let failed = Event::Answered { ask, answer: None, bytes: 0 };
+            return self.spawn(async { TaskResult::Event(Box::new(failed)) });
+        }
         let body = question.encode();
         let sent = body.len() as u64;
         let deadline = Duration::from_millis(ANTI_ENTROPY_ASK_MS);

@@ -242,6 +242,22 @@ fn idle_replicas_compare_all_shards_with_one_hash_and_still_find_a_lost_write_in
 }
 
 #[test]
+fn no_state_is_sent_to_a_peer_for_which_writes_queue_up() {
+    with_paused_time(async {
+        let (nodes, network, _) = three_sites().await;
+        network.set_backlogged(true);
+        let queued = write(ITEMS);
+        let alone = WritePlan::new(held_by(&[id(1)]));
+        nodes[1].shards.write(queued.partition.shard(), Arc::new(vec![queued.clone()]), alone).await.unwrap();
+        tokio::time::sleep(2 * INTERVAL).await;
+        assert!(!holds(&nodes[0], &queued) && !holds(&nodes[2], &queued));
+        network.set_backlogged(false);
+        tokio::time::sleep(INTERVAL + Duration::from_secs(2)).await;
+        assert!(nodes.iter().all(|node| holds(node, &queued)));
+    });
+}
+
+#[test]
 fn a_node_that_was_away_receives_what_it_missed_once() {
     const VALUE_BYTES: usize = 16 << 10;
     with_paused_time(async {
