@@ -127,6 +127,8 @@ pub enum Message<'a> {
         #[serde(borrow)]
         range: WireRange<'a>,
         marker: Vec<(WriterId, u64)>,
+        #[serde(borrow)]
+        awaited: Option<AwaitedState<'a>>,
     },
     /// Requests a page of the keys whose rows changed since a seen marker. Answered by a [`ChangedKeysAnswer`].
     ChangedKeys {
@@ -653,6 +655,16 @@ impl<'a> WireWrite<'a> {
         let is_one_shard = writes.iter().all(|write| write.partition.shard() == shard);
         if is_one_shard { Ok((shard, writes)) } else { Err(MessageError::Malformed) }
     }
+}
+
+/// A state that the asking node has committed, and that is probably on its way to the replica's disk. A replica at which
+/// the item has not changed waits for that commit before it reports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AwaitedState<'a> {
+    pub sort_key: &'a str,
+    pub hash: WireHash,
+    /// The longest wait, in milliseconds.
+    pub wait_ms: u16,
 }
 
 /// 64 bits of a hash: a varint would only be longer.

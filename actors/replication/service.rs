@@ -7,9 +7,9 @@ use super::error::ReadError;
 use super::index::core::PartitionsPage;
 use super::local_replica::{self, PageReply, PageRequest, Pages, Vote};
 use super::message::{
-    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageRows,
-    PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, WireClock, WireHash,
-    WireItem, WireQuery, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
+    AwaitedState, ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer,
+    PageRows, PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, WireClock,
+    WireHash, WireItem, WireQuery, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
 };
 use super::quota::QuotaScopes;
 use super::range_read::core::PageQuery;
@@ -177,9 +177,9 @@ impl Inner {
                 let page = shards.change_logs().read(bucket, from, prefix, bytes_max as usize);
                 page.map(|page| encode(&page)).ok_or(Refusal::NotServed)
             }
-            Message::Changes { partition, range, marker } => {
+            Message::Changes { partition, range, marker, awaited } => {
                 let range = range.open().map_err(malformed)?;
-                self.changes(PartitionHash(partition), range, SeenMarker { seen: marker }).await
+                self.changes(PartitionHash(partition), range, SeenMarker { seen: marker }, awaited).await
             }
             Message::ChangedKeys { partition, selection, marker } => {
                 let selection = selection.open().map_err(malformed)?;
@@ -257,9 +257,18 @@ impl Inner {
         partition: PartitionHash,
         range: KeyRange,
         marker: SeenMarker,
+        awaited: Option<AwaitedState<'_>>,
     ) -> Result<Vec<u8>, Refusal> {
         let shards = self.router.shards();
-        let changes = shards.changes(partition, range, marker).await;
+        let mut changes = shards.changes(partition, range.clone(), marker.clone()).await;
+        if let (Some(awaited), Ok(Changes { since: Since::Recent(keys), .. })) = (awaited, &changes)
+            && keys.iter().all(|key| key.as_str() != awaited.sort_key)
+        {
+            let wait = Duration::from_millis(awaited.wait_ms.into());
+            // The report is true whether or not the state has come.
+            let _ = tokio::time::timeout(wait, self.await_state(partition, awaited)).await;
+            changes = shards.changes(partition, range, marker).await;
+        }
         let hashes = match &changes {
             Ok(Changes { since: Since::Recent(keys), .. }) if !keys.is_empty() => {
                 in_turns(pin!(local_replica::key_hashes(shards, partition, keys))).await
@@ -283,6 +292,16 @@ impl Inner {
             Since::Unseen => WireSince::Unseen,
         };
         Ok(ChangesAnswer { may_vote, reach: marker.seen.first().copied(), since, hashes }.encode())
+    }
+
+    /// Waits for the next commit of an item, unless this replica holds the awaited state.
+    async fn await_state(&self, partition: PartitionHash, awaited: AwaitedState<'_>) {
+        let shards = self.router.shards();
+        let Ok(key) = item_key(partition.0, awaited.sort_key) else { return };
+        let Ok(subscription) = shards.subscribe(Watched::Item(key.clone())).await else { return };
+        if local_replica::item_hash(shards, &key).await.is_ok_and(|vote| vote.reply != Some(awaited.hash.0)) {
+            subscription.changed().await;
+        }
     }
 
     async fn subscribe(

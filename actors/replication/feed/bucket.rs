@@ -1,14 +1,15 @@
 //! The feed of a whole bucket: the items that the change logs name, and after a reset a listing of all others.
 //!
 //! The two take turns, so that the logs do not run away from a client while it receives a large bucket. Both read the
-//! present state of an item, so their order does not matter.
+//! present state of an item, so their order does not matter. A page that the listing has read ahead is no longer present
+//! once the logs name its partition, and is dropped.
 
 use super::{EmitEvent, Feed, FeedEvent};
 use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep};
 use crate::index::IndexEntry;
 use crate::range_poll::{RangeChange, RangeChanges};
 use crate::{ReadError, Replicas};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{
@@ -54,8 +55,31 @@ struct BucketListing {
     /// The last partition that was sent whole; empty before the first.
     after: String,
     next: VecDeque<Partition>,
-    /// The read of the first of `next`.
+    /// The read of the first of `next`, once it is that partition's turn.
     reading: Option<RangeChanges>,
+    /// The reads of the following ones, each with its first page.
+    ahead: BTreeMap<Partition, RangeChanges>,
+}
+
+impl BucketListing {
+    /// Takes the read of `first`. If that has not begun, the next partitions are read beside it.
+    async fn take_read(&mut self, replicas: &Replicas, first: &Partition) -> Result<RangeChanges, ReadError> {
+        if let Some(changes) = self.reading.take().or_else(|| self.ahead.remove(first)) {
+            return Ok(changes);
+        }
+        let next = self.next.iter().take(WATCH_PARTITIONS_AHEAD);
+        let bytes_max = PAGE_BYTES_MAX / next.len().max(1);
+        let begin = async |partition: &Partition| {
+            let mut changes = replicas.changes(partition, KeyRange::all(), SeenMarker::default()).await?;
+            changes.read_ahead(bytes_max).await;
+            Ok::<_, ReadError>((partition.clone(), changes))
+        };
+        let others = next.skip(1).filter(|partition| !self.ahead.contains_key(partition));
+        let (first, others) = join(begin(first), join_all(others.map(begin))).await;
+        // A later partition that cannot be read fails in its turn.
+        self.ahead.extend(others.into_iter().flatten());
+        Ok(first?.1)
+    }
 }
 
 impl BucketFeed {
@@ -103,7 +127,11 @@ impl BucketFeed {
                 WatchStep::Changed(keys) => {
                     let keys =
                         keys.into_iter().filter_map(|(key, items)| Some((self.partition(key)?, items)));
-                    self.changed = Some(ChangedItems { keys: keys.collect(), reading: VecDeque::new() });
+                    let keys: BTreeMap<_, _> = keys.collect();
+                    if let Some(listing) = &mut self.listing {
+                        listing.ahead.retain(|partition, _| !keys.contains_key(partition));
+                    }
+                    self.changed = Some(ChangedItems { keys, reading: VecDeque::new() });
                     if is_on(Mutation::PositionSentBeforeItsItems) {
                         self.watch.delivered();
                         self.emit_position(emit);
@@ -198,10 +226,7 @@ impl BucketFeed {
             self.is_listings_turn = false;
             return Ok(());
         };
-        let mut changes = match listing.reading.take() {
-            Some(changes) => changes,
-            None => self.replicas.changes(&partition, KeyRange::all(), SeenMarker::default()).await?,
-        };
+        let mut changes = listing.take_read(&self.replicas, &partition).await?;
         let mut on_change = |change: RangeChange<'_>| match change {
             RangeChange::Item(sort_key, item) if item.sibling_count() > 0 && !item.is_tombstone() => {
                 emit(FeedEvent::Item(&partition, sort_key, item));
@@ -285,11 +310,9 @@ impl Feed for BucketFeed {
         });
         let listed =
             self.listing.iter().flat_map(|listing| &listing.next).map(|partition| partition.key.as_str());
-        let ahead = self
-            .changed
-            .iter()
-            .flat_map(|changed| &changed.reading)
-            .map(|(changes, _)| changes.bytes_ahead());
+        let reads = self.changed.iter().flat_map(|changed| &changed.reading).map(|(changes, _)| changes);
+        let reads = reads.chain(self.listing.iter().flat_map(|listing| listing.ahead.values()));
+        let ahead = reads.map(RangeChanges::bytes_ahead);
         changed.chain(listed).map(|key| CHANGE_BYTES_FIXED + key.len()).chain(ahead).sum()
     }
 }

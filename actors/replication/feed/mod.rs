@@ -50,6 +50,6 @@ pub trait Feed {
     /// Waits until there may be another page. Cancelling it loses nothing.
     fn changed(&mut self) -> impl Future<Output = ()>;
 
-    /// The memory for the keys that it has yet to read, in bytes.
+    /// The memory for the keys that it has yet to read and the pages that it has read ahead, in bytes.
     fn pending_bytes(&self) -> usize;
 }

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, Partition, PartitionHash};
-use troupe_base::limits::WATCH_MARKER_RENEWAL_S;
+use troupe_base::limits::{PAGE_BYTES_MAX, WATCH_MARKER_RENEWAL_S, WATCH_PARTITIONS_AHEAD};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::SeenMarker;
 use troupe_shard::{PollError, Watched};
@@ -29,8 +29,6 @@ pub struct PartitionsFeed {
     replicas: Replicas,
     layout_changes: watch::Receiver<()>,
     partitions: Vec<WatchedPartition>,
-    /// The read of the first partition that is due.
-    reading: Option<Box<Reading>>,
     /// Whether the feed has yet to begin with a reset of everything.
     owes_reset: bool,
     owes_ready: bool,
@@ -49,6 +47,34 @@ struct WatchedPartition {
     readers: Vec<NodeId>,
     /// Whether it is read before the feed waits again.
     is_due: bool,
+    /// Its read, while it is due. Only that of the first such partition has emitted anything.
+    reading: Option<Box<Reading>>,
+}
+
+impl WatchedPartition {
+    /// Subscribes if necessary, and only then asks what changed. The first page is read ahead if it fits `bytes_max`.
+    async fn begin(
+        &mut self,
+        replicas: &Replicas,
+        layout_changes: &watch::Receiver<()>,
+        bytes_max: usize,
+    ) -> Result<(), ReadError> {
+        let seen = match &self.copy {
+            ClientCopy::Seen(marker) => marker.clone(),
+            ClientCopy::Unknown | ClientCopy::Empty => SeenMarker::default(),
+        };
+        if self.subscribed.is_none() {
+            let watched = Watched::Range(self.partition.hash, KeyRange::all());
+            self.subscribed =
+                Some(ReadSetSubscription::new(replicas, layout_changes.clone(), &watched).await?);
+        }
+        let began = replicas.time().now().hides_upto;
+        let mut changes = replicas.changes(&self.partition, KeyRange::all(), seen).await?;
+        changes.read_ahead(bytes_max).await;
+        self.reading =
+            Some(Box::new(Reading { changes, began, marker: SeenMarker::default(), has_items: false }));
+        Ok(())
+    }
 }
 
 /// What the client holds of a partition.
@@ -77,7 +103,7 @@ impl PartitionsFeed {
         let watched = |(partition, marker): (Partition, Option<SeenMarker>)| {
             let copy = marker.map_or(ClientCopy::Unknown, ClientCopy::Seen);
             let is_due = copy == ClientCopy::Unknown || !is_on(Mutation::ReadyBeforeTheResumedPartitions);
-            WatchedPartition { partition, copy, subscribed: None, readers: Vec::new(), is_due }
+            WatchedPartition { partition, copy, subscribed: None, readers: Vec::new(), is_due, reading: None }
         };
         let partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
         PartitionsFeed {
@@ -86,39 +112,20 @@ impl PartitionsFeed {
             replicas,
             layout_changes,
             partitions,
-            reading: None,
             owes_ready: true,
             owes_position: true,
         }
     }
 
-    /// Subscribes if necessary, and only then asks what changed.
-    async fn begin(
-        &mut self,
-        at: usize,
-        emit: EmitEvent<'_, PartitionMarkers>,
-    ) -> Result<Box<Reading>, ReadError> {
-        if self.partitions[at].copy == ClientCopy::Unknown {
-            emit(FeedEvent::Reset(Some(&self.partitions[at].partition.key), &self.position()));
-            self.owes_ready = true;
-            self.owes_position = true;
-        }
-        let WatchedPartition { partition, copy, subscribed, .. } = &mut self.partitions[at];
-        let seen = match copy {
-            ClientCopy::Seen(marker) => marker.clone(),
-            ClientCopy::Unknown | ClientCopy::Empty => {
-                *copy = ClientCopy::Empty;
-                SeenMarker::default()
-            }
-        };
-        if subscribed.is_none() {
-            let watched = Watched::Range(partition.hash, KeyRange::all());
-            let layout_changes = self.layout_changes.clone();
-            *subscribed = Some(ReadSetSubscription::new(&self.replicas, layout_changes, &watched).await?);
-        }
-        let began = self.replicas.time().now().hides_upto;
-        let changes = self.replicas.changes(partition, KeyRange::all(), seen).await?;
-        Ok(Box::new(Reading { changes, began, marker: SeenMarker::default(), has_items: false }))
+    /// Begins the read of the first partition that is due, and those of the next ones beside it.
+    async fn begin(&mut self) -> Result<(), ReadError> {
+        let due = self.partitions.iter_mut().filter(|watched| watched.is_due);
+        let due: Vec<_> = due.take(WATCH_PARTITIONS_AHEAD).collect();
+        let bytes_max = PAGE_BYTES_MAX / due.len().max(1);
+        let unread = due.into_iter().filter(|watched| watched.reading.is_none());
+        let reads = unread.map(|watched| watched.begin(&self.replicas, &self.layout_changes, bytes_max));
+        // A later partition that cannot be read fails in its turn.
+        join_all(reads).await.into_iter().next().unwrap_or(Ok(()))
     }
 
     /// Reads one page of a partition. After an error other than [`ReadError::TooLarge`], its read begins again.
@@ -128,10 +135,18 @@ impl PartitionsFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, PartitionMarkers>,
     ) -> Result<(), ReadError> {
-        let mut reading = match self.reading.take() {
-            Some(reading) => reading,
-            None => self.begin(at, emit).await?,
-        };
+        let watched = &self.partitions[at];
+        let has_emitted = watched.reading.as_ref().is_some_and(|reading| reading.has_items);
+        if watched.copy == ClientCopy::Unknown && !has_emitted {
+            emit(FeedEvent::Reset(Some(&watched.partition.key), &self.position()));
+            self.partitions[at].copy = ClientCopy::Empty;
+            self.owes_ready = true;
+            self.owes_position = true;
+        }
+        if self.partitions[at].reading.is_none() {
+            self.begin().await?;
+        }
+        let mut reading = self.partitions[at].reading.take().ok_or(ReadError::Unavailable)?;
         let Reading { changes, began, marker, has_items } = &mut *reading;
         let WatchedPartition { partition, copy, readers, is_due, .. } = &mut self.partitions[at];
         let is_listing = !matches!(copy, ClientCopy::Seen(_));
@@ -157,7 +172,7 @@ impl PartitionsFeed {
                     emit(FeedEvent::Position(&self.position()));
                 }
             }
-            Ok(false) | Err(ReadError::TooLarge(_)) => self.reading = Some(reading),
+            Ok(false) | Err(ReadError::TooLarge(_)) => self.partitions[at].reading = Some(reading),
             Err(_) => {}
         }
         is_last.map(drop)
@@ -231,6 +246,8 @@ impl Feed for PartitionsFeed {
     }
 
     async fn changed(&mut self) {
+        // After an error, a page that was read ahead may be older than a signal that is taken below.
+        self.partitions.iter_mut().for_each(|watched| watched.reading = None);
         tokio::select! {
             biased;
             () = sleep_until(self.renews_at), if !is_on(Mutation::QuietMarkerNotRenewed) => {
@@ -243,7 +260,8 @@ impl Feed for PartitionsFeed {
     }
 
     fn pending_bytes(&self) -> usize {
-        0
+        let reads = self.partitions.iter().flat_map(|watched| &watched.reading);
+        reads.map(|reading| reading.changes.bytes_ahead()).sum()
     }
 }
 

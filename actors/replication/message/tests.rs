@@ -93,8 +93,13 @@ fn the_bytes_of_requests_never_change() {
     check(&Message::Signal { poll: 4, hash: None }, "080400");
     check(&Message::Signal { poll: 4, hash: Some(WireHash(5)) }, "0804010500000000000000");
     check(
-        &Message::Changes { partition, range: WireRange::of(&all), marker: vec![(WriterId(1), 2)] },
-        &format!("09{place}020200010102"),
+        &Message::Changes {
+            partition,
+            range: WireRange::of(&all),
+            marker: vec![(WriterId(1), 2)],
+            awaited: None,
+        },
+        &format!("09{place}02020001010200"),
     );
     let selection = WireSelection::of(&keys);
     let marker = vec![(WriterId(1), 2)];

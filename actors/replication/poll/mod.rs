@@ -191,8 +191,11 @@ impl QuorumSubscription {
         candidates: Vec<NodeId>,
         quorum: usize,
     ) -> Result<(), ReadError> {
+        let links = router.peers().links();
+        let transit: Duration = candidates.iter().filter_map(|node| Some(links.get(node)?.transit())).sum();
+        let timeout = Duration::from_millis(SUBSCRIBE_TIMEOUT_MS) + transit;
+        let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
         let mut candidates = candidates.into_iter();
-        let mut deadline = std::pin::pin!(tokio::time::sleep(Duration::from_millis(SUBSCRIBE_TIMEOUT_MS)));
         loop {
             self.remote.retain(|subscriber| !subscriber.is_lost());
             while usize::from(self.local.is_some()) + self.remote.len() < quorum {

@@ -6,7 +6,9 @@ pub mod marker;
 use self::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums, ReplicaRepair};
 use super::error::ReadError;
 use super::local_replica::{self, PageRequest};
-use super::message::{ChangedKeysAnswer, ChangesAnswer, Message, WireRange, WireSelection, WireSince};
+use super::message::{
+    AwaitedState, ChangedKeysAnswer, ChangesAnswer, Message, WireHash, WireRange, WireSelection, WireSince,
+};
 use super::range_read::core::{PageQuery, ReadProgress};
 use super::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
 use super::range_read::merge::MergedPage;
@@ -23,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use troupe_base::clock::WallMs;
-use troupe_base::ids::{NodeId, Partition, SortKey, WriterId};
+use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Expiry, Item, SeenMarker};
@@ -241,11 +243,20 @@ async fn start(
     let quorums = PollQuorums::of(layout, shard);
     let needed = quorums.read.read_quorum;
     let wanted = quorums.read.repair_quorum;
-    let remote = nodes.iter().filter(|node| **node != own);
-    let mut pending: FuturesUnordered<_> =
-        remote.map(|node| remote_changes(router, *node, partition, &range, &seen)).collect();
-    let mut replicas = Vec::new();
     let has_own = || nodes.contains(&own) && router.shards().may_read(shard);
+    let remote = || nodes.iter().copied().filter(|node| *node != own);
+    // A wait can save two round trips to the nearest replica, and may take one.
+    let round_trip_us = remote().next().and_then(|node| router.peers().links().get(&node)?.round_trip_us);
+    let wait_ms = u16::try_from(round_trip_us.unwrap_or(0) / 1000).unwrap_or(u16::MAX);
+    let own_change = match wait_ms > 0 && has_own() {
+        true => own_change(router, partition, &range, &seen).await,
+        false => None,
+    };
+    let awaited =
+        own_change.as_ref().map(|(key, hash)| AwaitedState { sort_key: key.as_str(), hash: *hash, wait_ms });
+    let mut pending: FuturesUnordered<_> =
+        remote().map(|node| remote_changes(router, node, partition, &range, &seen, awaited)).collect();
+    let mut replicas = Vec::new();
     let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&nodes)));
     let mut is_late = false;
     while !pending.is_empty() && (!is_late || replicas.len() + usize::from(has_own()) < wanted) {
@@ -266,6 +277,20 @@ async fn start(
     Ok(Box::new(ChangesRead::new(range, seen, replicas, quorums)))
 }
 
+/// An item that has changed at this node's replica since `seen`, and its state hash.
+async fn own_change(
+    router: &Router,
+    partition: &Partition,
+    range: &KeyRange,
+    seen: &SeenMarker,
+) -> Option<(SortKey, WireHash)> {
+    let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await.ok()?;
+    let Since::Recent(mut keys) = changes.since else { return None };
+    let key = ItemKey { partition: partition.hash, sort_key: keys.pop()? };
+    let hash = local_replica::item_hash(router.shards(), &key).await.ok()?.reply?;
+    Some((key.sort_key, WireHash(hash)))
+}
+
 /// `None` if the replica fails or may not vote.
 fn remote_changes(
     router: &Router,
@@ -273,10 +298,12 @@ fn remote_changes(
     partition: &Partition,
     range: &KeyRange,
     seen: &SeenMarker,
+    awaited: Option<AwaitedState<'_>>,
 ) -> impl Future<Output = Option<Result<ReplicaChanges, PollError>>> + use<> {
     let partition = partition.hash.0;
     let marker = seen.seen.clone();
-    let answer = router.ask(node, &Message::Changes { partition, range: WireRange::of(range), marker });
+    let answer =
+        router.ask(node, &Message::Changes { partition, range: WireRange::of(range), marker, awaited });
     async move {
         let body = answer.await.ok()?;
         let answer = ChangesAnswer::decode(&body).ok().filter(|answer| answer.may_vote)?;

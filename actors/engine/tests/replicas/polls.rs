@@ -290,3 +290,34 @@ fn a_follower_receives_a_write_that_one_replica_had_first() {
         }
     });
 }
+
+/// The other replicas commit a write of the poller's node after they have been asked for their changes.
+#[test]
+fn a_replica_waits_for_a_commit_that_the_poller_has_but_no_longer_than_a_round_trip() {
+    const ROUND_TRIP: Duration = Duration::from_millis(100);
+    simulate(3, None, async |cluster| {
+        cluster.write(0, "a", Context::empty(), "v").await.expect("nothing fails here");
+        tokio::time::sleep(ROUND_TRIP).await;
+        let (_, marker) = changes(&cluster, 0, &SeenMarker::default()).await;
+        cluster.network.measure_delays();
+        for other in &cluster.nodes[1..3] {
+            cluster.network.delay(cluster.nodes[0].id, other.id, ROUND_TRIP / 2);
+            cluster.network.delay(other.id, cluster.nodes[0].id, ROUND_TRIP / 2);
+            other.disk.set_flush(ROUND_TRIP / 4);
+        }
+        let timed = async |marker: &SeenMarker| {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            let began = tokio::time::Instant::now();
+            let (shown, marker) = changes(&cluster, 0, marker).await;
+            (shown, marker, began.elapsed().div_duration_f64(ROUND_TRIP))
+        };
+        let write = cluster.write(0, "b", Context::empty(), "v");
+        let (_, (shown, marker, trips)) = futures_util::future::join(write, timed(&marker)).await;
+        assert!(shown == ["b"] && trips < 1.5, "{shown:?} after {trips} round trips");
+
+        // No commit comes: one round trip each to ask, to wait, to compare, to fetch and to repair, and a flush.
+        cluster.write_only_at(0, "c", Context::empty(), "v").await;
+        let (shown, _, trips) = timed(&marker).await;
+        assert!(shown == ["c"] && trips < 5.5, "{shown:?} after {trips} round trips");
+    });
+}

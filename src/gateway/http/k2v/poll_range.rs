@@ -40,11 +40,12 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let memory = service.response_budget(request);
     let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
     Outcome::later(async move {
+        // A read that finds nothing new moves it on, so that the next read need not compare the same items again.
+        let mut reached = seen.clone().unwrap_or_default();
         let read = async |_: &mut QuorumSubscription| {
             let issued = replicas.time().now().hides_upto;
             let renewal = seen.as_ref().and_then(|seen| renewal_of(seen, issued, replicas.marker_renewal()));
-            let changes =
-                replicas.changes(&partition, range.clone(), seen.clone().unwrap_or_default()).await?;
+            let changes = replicas.changes(&partition, range.clone(), reached.clone()).await?;
             let pages = ChangedItems {
                 changes,
                 issued,
@@ -52,8 +53,9 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
                 partition: partition.hash,
                 with_etags,
                 has_items: false,
+                marker: SeenMarker::default(),
             };
-            respond_if_changed(pages, renewal, &memory).await
+            respond_if_changed(pages, renewal, &memory, &mut reached).await
         };
         wait_for_changes(terms, read).await
     })
@@ -102,11 +104,12 @@ pub fn parse_poll_range(
 }
 
 /// Reads until the first unseen item, and only then starts a response. Without a time of `renewal`, the client needs a
-/// marker now.
+/// marker now. If there is no response, `reached` becomes the marker that it would have had.
 async fn respond_if_changed(
     mut pages: ChangedItems,
     renewal: Option<Expiry>,
     memory: &ResponseBudget,
+    reached: &mut SeenMarker,
 ) -> Result<PollRead, ApiError> {
     let mut first = Vec::new();
     loop {
@@ -118,6 +121,7 @@ async fn respond_if_changed(
             }
             PollVerdict::ReadMore => drop(share),
             PollVerdict::Unchanged => {
+                *reached = pages.marker;
                 return Ok(PollRead::Unchanged { readers: pages.changes.readers(), expiry: renewal });
             }
         }
@@ -134,15 +138,18 @@ struct ChangedItems {
     partition: PartitionHash,
     with_etags: bool,
     has_items: bool,
+    /// The marker in the response.
+    marker: SeenMarker,
 }
 
 impl Pages for ChangedItems {
     async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
-        let ChangedItems { changes, issued, tokens, partition, with_etags, has_items } = self;
+        let ChangedItems { changes, issued, tokens, partition, with_etags, has_items, marker } = self;
         let mut emit = |change: RangeChange<'_>| match change {
-            RangeChange::Marker(marker) => {
+            RangeChange::Marker(next) => {
+                *marker = next.issued_at(*issued);
                 out.extend_from_slice(br#"{"seenMarker":"#);
-                push_string(out, &tokens.seal_marker(*partition, &marker.issued_at(*issued)));
+                push_string(out, &tokens.seal_marker(*partition, marker));
                 out.extend_from_slice(br#","items":["#);
             }
             RangeChange::Item(sort_key, item) => {

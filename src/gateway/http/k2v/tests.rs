@@ -379,6 +379,13 @@ async fn partitions_that_are_read_side_by_side_stay_within_two_pages() {
     assert!(round_trips_since(began) <= 32.0, "{} round trips for eight pages", round_trips_since(began));
 }
 
+/// Ends the faults between the first site and `other`, and keeps their distance.
+fn reconnect(network: &MemoryNetwork, other: NodeId) {
+    network.reconnect(other, NODE);
+    network.delay(other, NODE, ROUND_TRIP / 2);
+    network.delay(NODE, other, ROUND_TRIP / 2);
+}
+
 /// Lets `poll` settle, then has `writer` write the item `0` of `partition`. Returns the round trips from then to the answer.
 async fn woken(poll: Answer, writer: &Scene, partition: &str) -> (HttpResponse, f64) {
     let began = Instant::now() + 10 * ROUND_TRIP;
@@ -407,8 +414,9 @@ async fn a_poll_of_an_item_ends_at_most_one_round_trip_after_the_write_began() {
 }
 
 #[actix_rt::test]
-async fn a_poll_of_a_range_ends_one_and_a_half_round_trips_after_a_write_at_another_site_began() {
-    let (sites, _) = Scene::three_sites().await;
+async fn a_poll_of_a_range_ends_one_and_a_half_round_trips_after_the_write_began() {
+    let (sites, network) = Scene::three_sites().await;
+    network.measure_delays();
     for (poller, writer) in (0..3).flat_map(|poller| (0..3).map(move |writer| (poller, writer))) {
         let partition = format!("p{poller}{writer}");
         sites[writer].fill(&partition, 2, 0).await;
@@ -418,9 +426,81 @@ async fn a_poll_of_a_range_ends_one_and_a_half_round_trips_after_a_write_at_anot
         let (answer, trips) = woken(poll, &sites[writer], &partition).await;
         let answer: Value = serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
         assert_eq!(answer["items"][0]["v"], json!(["", "AAAA"]));
-        // The poller's own write wakes it before the other replicas have committed that.
-        let trips_max = if poller == writer { 3.0 } else { 1.5 };
+        let trips_max = if poller == writer { 1.0 } else { 1.5 };
         assert!(trips <= trips_max, "{trips} round trips from site {writer} to {poller}");
+    }
+}
+
+#[actix_rt::test]
+async fn a_poll_of_a_range_compares_an_item_that_a_replica_received_late_only_once() {
+    let ([site, other, _], network) = Scene::three_sites().await;
+    network.measure_delays();
+    site.fill("p", 1, 0).await;
+    let uri = "/app/p?poll_range";
+    let (seen, _) = site.timed(uri, &json!({})).await;
+    // The next marker keeps the position that the third site had before the item `1`.
+    network.sever(NODE, NodeId([3; 32]));
+    other.fill("p", 2, 0).await;
+    let (seen, _) = site.timed(uri, &json!({ "seenMarker": seen["seenMarker"] })).await;
+    reconnect(&network, NodeId([3; 32]));
+
+    let poll = site.admit(OWNER, uri, &json!({ "seenMarker": seen["seenMarker"] })).await;
+    let (answer, trips) = woken(poll, &other, "p").await;
+    let answer: Value = serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
+    assert_eq!((answer["items"].as_array().unwrap().len(), trips), (1, 1.5), "{answer}");
+}
+
+/// The poller's node hears nothing of the write, and its own replica lacks it.
+#[actix_rt::test]
+async fn a_poll_reads_a_quorum_before_it_answers_304() {
+    let ([site, writer, _], network) = Scene::three_sites().await;
+    let others = [2, 3].map(|number| NodeId([number; 32]));
+    for (partition, is_range, is_written) in
+        [("a", false, false), ("b", false, true), ("c", true, false), ("d", true, true)]
+    {
+        site.fill(partition, 1, 0).await;
+        let poll = if is_range {
+            let uri = format!("/app/{partition}?poll_range");
+            let (seen, _) = site.timed(&uri, &json!({})).await;
+            site.admit(OWNER, &uri, &json!({ "seenMarker": seen["seenMarker"], "timeout": 3 })).await
+        } else {
+            let get = async |uri: &str| site.admit_as(Method::GET, OWNER, uri, &Value::Null).await;
+            let uri = format!("/app/{partition}?sort_key=0");
+            let item = get(&uri).await.await.unwrap();
+            let token = item.headers().get(TOKEN_HEADER).unwrap().to_str().unwrap();
+            get(&format!("{uri}&causality_token={token}&timeout=3")).await
+        };
+        let began = Instant::now();
+        let write_unheard = async {
+            sleep(10 * ROUND_TRIP).await;
+            others.iter().for_each(|other| network.lose(*other, NODE));
+            if is_written {
+                writer.fill(partition, 1, 3).await;
+            }
+            sleep(5 * ROUND_TRIP).await;
+            others.iter().for_each(|other| reconnect(&network, *other));
+        };
+        let (answer, ()) = join(poll, write_unheard).await;
+        assert_eq!(answer.unwrap().status().as_u16(), if is_written { 200 } else { 304 }, "{partition}");
+        assert!(round_trips_since(began) >= 31.0, "{partition}: no read followed the timeout");
+    }
+}
+
+#[actix_rt::test]
+async fn a_watch_lists_twenty_partitions_side_by_side() {
+    let ([site, ..], _) = Scene::three_sites().await;
+    let partitions: Vec<String> = (0..20).map(|at| format!("p{at:02}")).collect();
+    for (at, partition) in partitions.iter().enumerate() {
+        // One item exceeds its part of the page.
+        site.fill(partition, 1, if at == 7 { PAGE_BYTES_MAX / 2 } else { 10 }).await;
+    }
+    for query in [json!({}), json!({ "partitions": partitions })] {
+        let began = Instant::now();
+        let (_, events) = site.watch(&query).await;
+        let places = partitions.iter().map(|partition| events.find(&format!("\"{partition}\"")).unwrap());
+        assert!(places.is_sorted());
+        // One after the other, they take 60 or more.
+        assert!(round_trips_since(began) <= 15.0, "{query}: {} round trips", round_trips_since(began));
     }
 }
 

@@ -331,3 +331,39 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
     assert_eq!(observe(None), (1, MOMENTS), "a watch begins with a reset");
     assert!(observe(Some(Mutation::LogPassedWithoutItsReplica)).0 > 1);
 }
+
+/// The listing has read the last partition ahead when a write replaces its item.
+#[test]
+fn a_listing_emits_no_state_that_is_older_than_one_from_the_logs() {
+    simulate(REPLICAS as u8, None, async |cluster| {
+        let write = async |partition: &str, text: &str| {
+            let context = cluster.item_of(0, partition, "k").await.expect("all nodes are up").token_context();
+            let value = Value::Bytes(text.as_bytes().to_vec().into());
+            cluster.write_to(0, partition, "k", context, value).await.expect("all nodes are up");
+            sleep(Duration::from_secs(1)).await;
+        };
+        for partition in WATCHED {
+            write(partition, "1").await;
+        }
+        let replicas = cluster.nodes[REPLICAS].replicas.clone();
+        let mut feed = BucketFeed::new(replicas, BUCKET, String::new(), BucketPosition::default());
+        let copy = std::sync::Mutex::new(Items::new());
+        let held = || copy.lock().expect("no thread panics");
+        let mut emit = |event: FeedEvent<'_, BucketPosition>| {
+            if let FeedEvent::Item(partition, sort_key, item) = event {
+                set(&mut held(), (partition.key.as_str().to_owned(), sort_key.to_owned()), &texts(item));
+            }
+        };
+        while held().is_empty() {
+            let is_last = feed.next_page(usize::MAX, &mut emit).await.expect("all nodes are up");
+            assert!(!is_last, "the listing has items");
+        }
+        write(WATCHED[3], "2").await;
+        while !feed.next_page(usize::MAX, &mut emit).await.expect("all nodes are up") {}
+        let mut expected = Items::new();
+        for (partition, text) in WATCHED.into_iter().zip(["1", "1", "1", "2"]) {
+            set(&mut expected, (partition.to_owned(), "k".to_owned()), &[text.to_owned()]);
+        }
+        assert_eq!(*held(), expected);
+    });
+}
