@@ -15,9 +15,9 @@ pub(crate) struct MemoryLimit {
 
 impl MemoryLimit {
     /// Makes a group as near to the benchmark's own as the kernel allows. The error says why there can be none.
-    pub(crate) fn new(server: &str, mib: u64) -> Result<MemoryLimit, String> {
+    pub(crate) fn new(mib: u64) -> Result<MemoryLimit, String> {
         let (parent, limit_file, swap_file) = place().ok_or("no control group has the memory controller")?;
-        let group = parent.join(format!("troupe-bench-{}-{server}", std::process::id()));
+        let group = parent.join(format!("troupe-bench-{}", std::process::id()));
         let refused = |error| format!("cannot make the control group {}: {error}", group.display());
         fs::create_dir(&group).map_err(refused)?;
         let limit = MemoryLimit { _removal: Cleanup::of(r#"rmdir "$1""#, &group), group: group.clone() };

@@ -44,7 +44,7 @@ struct Figures {
 
 /// Prints a table for each size of partitions.
 pub(crate) fn print(options: &Options) {
-    let limit = match files::require_disk().and_then(|()| MemoryLimit::new("troupe", options.memory_mib)) {
+    let limit = match files::require_disk().and_then(|()| MemoryLimit::new(options.memory_mib)) {
         Ok(limit) => limit,
         Err(reason) => return println!("skipped: a cold store: {reason}\n"),
     };

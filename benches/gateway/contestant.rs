@@ -5,12 +5,16 @@ use crate::node::Node;
 use crate::response::Protocol;
 use crate::server::{ProcessorTime, Server};
 use crate::workload::{Operation, VALUE, Workload};
-use crate::{Options, etcd, k2v, redis};
+use crate::{Options, etcd, garage, k2v, redis};
 
 /// The bare server stores nothing: its speed shows in this many seconds.
 const BARE_SECONDS_MAX: f64 = 5.0;
 /// The bare server may be asked the same thing twice, so it gets the writes of this many seconds in a loop.
 const BARE_RENDERED_SECONDS: f64 = 0.2;
+/// A round gets at most this many times the writes of the round before: signing more would take longer than sending them.
+const WRITES_GROWTH_MAX: usize = 4;
+/// The longest wait for the work that a load has left behind, in lengths of a measurement.
+const QUIET_LENGTHS_MAX: f64 = 6.0;
 
 pub(crate) struct Contestant<'s> {
     pub(crate) name: &'static str,
@@ -23,11 +27,10 @@ pub(crate) enum Api<'s> {
     K2v(&'s Node),
     /// The bare server gets the requests that this node gets.
     Bare(&'s Node),
+    Garage(&'s Node),
     Etcd,
     Redis,
 }
-
-pub(crate) type Renderer = Box<dyn Fn(&Operation, &[u8]) -> Vec<u8>>;
 
 /// One workload on one contestant in one round.
 pub(crate) struct Run {
@@ -46,6 +49,7 @@ impl<'s> Contestant<'s> {
             Api::K2v(node) => !workload.is_conditional() || k2v::Client::new(node).knows_conditions(),
             // It ignores conditions, so its inserts stand for the conditional writes.
             Api::Bare(_) => !workload.is_conditional(),
+            Api::Garage(_) => garage::WORKLOADS.contains(&workload),
             Api::Etcd | Api::Redis => workload.is_compared(),
         }
     }
@@ -55,11 +59,13 @@ impl<'s> Contestant<'s> {
         let batches = workload.stored(options.partitions);
         if !batches.is_empty() && !matches!(self.api, Api::Bare(_)) {
             send_all(self.server.address, self.protocol(), self.render(batches.into_iter()).into_iter());
-            self.server.await_quiet(options.seconds);
+            self.server.await_quiet(QUIET_LENGTHS_MAX * options.seconds);
         }
     }
 
-    pub(crate) fn measure(&self, workload: Workload, round: usize, options: &Options) -> Run {
+    /// Measures the round after those in `earlier`.
+    pub(crate) fn measure(&self, workload: Workload, earlier: &[Run], options: &Options) -> Run {
+        let round = earlier.len();
         let mut load = Load {
             protocol: self.protocol(),
             connections: workload.connections(),
@@ -73,35 +79,32 @@ impl<'s> Contestant<'s> {
             rendered_seconds = rendered_seconds.min(BARE_RENDERED_SECONDS);
             load.seconds = load.seconds.min(BARE_SECONDS_MAX);
         }
-        let count = workload.request_count(rendered_seconds, options.partitions);
+        let mut count = workload.request_count(rendered_seconds, options.partitions);
+        if let (Order::Once, Some(last)) = (order, earlier.last()) {
+            count = count.min(WRITES_GROWTH_MAX * last.load.requests);
+        }
         let requests = self.render((0..count).map(|n| workload.operation(options.partitions, round, n)));
         let (load, processor) = self.server.time(|| {
             let measured = load.run(self.server.address, &requests, order);
             // Deferred work, such as a checkpoint, counts for this server and must not slow the next one.
-            self.server.await_quiet(load.seconds);
+            self.server.await_quiet(QUIET_LENGTHS_MAX * load.seconds);
             measured
         });
         Run { load, processor }
     }
 
-    /// Makes the request for an operation and the value that it writes. It serves for one measurement.
-    pub(crate) fn renderer(&self) -> Renderer {
-        match self.api {
-            Api::K2v(node) | Api::Bare(node) => {
-                let client = k2v::Client::new(node);
-                Box::new(move |operation, value| client.request(operation, value))
-            }
-            Api::Etcd => Box::new(etcd::request),
-            Api::Redis => Box::new(redis::request),
-        }
-    }
-
-    pub(crate) fn protocol(&self) -> Protocol {
+    fn protocol(&self) -> Protocol {
         if matches!(self.api, Api::Redis) { Protocol::Resp } else { Protocol::Http }
     }
 
     fn render(&self, operations: impl Iterator<Item = Operation>) -> Vec<Vec<u8>> {
-        let render = self.renderer();
-        operations.map(|operation| render(&operation, &VALUE)).collect()
+        match self.api {
+            Api::K2v(node) | Api::Bare(node) | Api::Garage(node) => {
+                let client = k2v::Client::new(node);
+                operations.map(|operation| client.request(&operation, &VALUE)).collect()
+            }
+            Api::Etcd => operations.map(|operation| etcd::request(&operation, &VALUE)).collect(),
+            Api::Redis => operations.map(|operation| redis::request(&operation, &VALUE)).collect(),
+        }
     }
 }

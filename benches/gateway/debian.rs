@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 /// Installs `package` unless `program` is there, and prints its version. Prints why and returns false if it cannot.
 ///
-/// The package's service must have the name of the program.
+/// The package's service must have the name of the program or of the package.
 pub(crate) fn provide(package: &str, program: &str) -> bool {
     let version = || run(program, &["--version"]);
     let provided = version().or_else(|_| install(package, program).and_then(|()| version()));
@@ -15,7 +15,7 @@ pub(crate) fn provide(package: &str, program: &str) -> bool {
     provided.is_ok()
 }
 
-fn install(package: &str, service: &str) -> Result<(), String> {
+fn install(package: &str, program: &str) -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("only root may run apt-get".to_owned());
     }
@@ -25,7 +25,10 @@ fn install(package: &str, service: &str) -> Result<(), String> {
     let install = || run("setsid", &arguments);
     install().or_else(|_| run("apt-get", &["update", "-qq"]).and_then(|_| install()))?;
     // Debian starts the services that it installs. Both commands fail on a machine without a service manager.
-    _ = run("systemctl", &["disable", "--now", service]).or_else(|_| run("invoke-rc.d", &[service, "stop"]));
+    for service in [program, package] {
+        _ = run("systemctl", &["disable", "--now", service])
+            .or_else(|_| run("invoke-rc.d", &[service, "stop"]));
+    }
     Ok(())
 }
 

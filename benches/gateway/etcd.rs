@@ -21,16 +21,9 @@ const QUOTA_BYTES: u64 = 8 << 30;
 const START_PAUSE: Duration = Duration::from_millis(20);
 
 /// Starts a cluster below `folder`. The load goes to its leader, which is etcd's best case.
-///
-/// A shell runs `first` and then becomes the member. Fails if a member ends, as it does without enough memory.
-pub(crate) fn start(members: usize, folder: &Path, first: &str) -> Result<Server, String> {
+pub(crate) fn start(members: usize, folder: &Path) -> Result<Server, String> {
     let addresses: Vec<_> = (0..members).map(|_| (free_address(), free_address())).collect();
-    let script = format!("{first}\nexec {PROGRAM} \"$@\"");
-    let member = |at| {
-        Process::spawn(
-            Command::new("sh").args(["-c", &script, PROGRAM]).args(arguments(at, &addresses, folder)),
-        )
-    };
+    let member = |at| Process::spawn(Command::new(PROGRAM).args(arguments(at, &addresses, folder)));
     let mut processes: Vec<Process> = (0..members).map(member).collect();
     let begun = Instant::now();
     while begun.elapsed() < PATIENCE {
@@ -71,12 +64,8 @@ pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
     let put = |key: &Key| format!(r#"{{"key":"{}","value":"{value}"}}"#, name(key));
     let step = |key: &Key| format!(r#"{{"requestPut":{}}}"#, put(key));
     match operation {
-        Operation::Read(key) | Operation::ReadSiblings(key) => {
-            post("kv/range", &format!(r#"{{"key":"{}"}}"#, name(key)))
-        }
-        Operation::Insert(key) | Operation::SortedInsert(key) | Operation::Update(key, _) => {
-            post("kv/put", &put(key))
-        }
+        Operation::Read(key) => post("kv/range", &format!(r#"{{"key":"{}"}}"#, name(key))),
+        Operation::Insert(key) => post("kv/put", &put(key)),
         Operation::Create(key) => {
             let is_absent = format!(r#"{{"key":"{}","target":"CREATE","createRevision":"0"}}"#, name(key));
             post("kv/txn", &format!(r#"{{"compare":[{is_absent}],"success":[{}]}}"#, step(key)))

@@ -2,11 +2,9 @@
 
 use crate::load::send_all;
 use crate::node::Node;
-use crate::response::{Protocol, Response, header};
+use crate::response::Protocol;
 use crate::workload::{Key, Operation, VALUE};
 use troupe_harness::{RawSigner, Request, base64};
-
-const TOKEN: &str = "x-garage-causality-token";
 
 /// Renders requests for one node. Their signatures expire, so a client serves for one measurement.
 pub(crate) struct Client {
@@ -28,16 +26,7 @@ impl Client {
     pub(crate) fn request(&self, operation: &Operation, value: &[u8]) -> Vec<u8> {
         match operation {
             Operation::Read(key) => self.render(self.on_item("GET", key), "application/octet-stream"),
-            Operation::ReadSiblings(key) => {
-                self.render(self.on_item("GET", key), "application/octet-stream, application/json")
-            }
-            Operation::Insert(key) | Operation::SortedInsert(key) => {
-                self.render(self.insert(key, value), "*/*")
-            }
-            Operation::Update(key, token) => {
-                let token = token.as_deref().expect("a read came first");
-                self.render(self.insert(key, value).with(TOKEN, token), "*/*")
-            }
+            Operation::Insert(key) => self.render(self.insert(key, value), "*/*"),
             Operation::Create(key) => self.render(self.insert(key, value).with("if-none-match", "*"), "*/*"),
             Operation::Replace(key) => {
                 self.write(key);
@@ -131,11 +120,6 @@ pub(crate) fn store(node: &troupe_harness::Client, batches: impl Iterator<Item =
         Protocol::Http,
         batches.map(|batch| Client::of(node.clone()).request(&batch, &VALUE)),
     );
-}
-
-/// The causality token of a read.
-pub(crate) fn token(response: &Response<'_>) -> Option<String> {
-    header(response.head, TOKEN).map(str::to_owned)
 }
 
 fn new_id() -> String {

@@ -16,7 +16,7 @@ const STORING_CONNECTIONS: usize = 16;
 /// A server may refuse a batch while it is behind. Storing repeats it after this pause, for [`PATIENCE`] at most.
 const STORING_PAUSE: Duration = Duration::from_millis(100);
 /// The length of a load that ends by itself, long before this.
-pub(crate) const UNLIMITED_SECONDS: f64 = 86_400.0;
+const UNLIMITED_SECONDS: f64 = 86_400.0;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Load {

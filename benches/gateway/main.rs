@@ -1,9 +1,9 @@
 //! The gateway's speed beside a bare actix-web server that answers the same bytes, in one run.
 //!
 //! `cargo bench --bench gateway` starts a durable node (fsync on) in a temporary folder and a bare server, drives both
-//! in turn over loopback with the same load generator, and prints the tables of `docs/design/performance.md`.
+//! in turn over loopback with the same load generator, and prints tables. `-- --help` says what else it measures.
 //!
-//! `-- --help` says what else it measures.
+//! `benches/report.py` runs it for `docs/design/performance.md`, and finds tables, columns and rows by their names.
 
 mod backup;
 mod bare;
@@ -17,11 +17,13 @@ mod disk;
 mod etcd;
 mod files;
 mod footprint;
+mod garage;
 mod idle;
 mod k2v;
 mod load;
 mod node;
 mod polls;
+mod postgres;
 mod redis;
 mod refill;
 mod response;
@@ -34,8 +36,6 @@ mod table;
 mod transactions;
 mod users;
 mod workload;
-mod ycsb;
-mod zipfian;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, RangedU64ValueParser};
 use clap::{Parser, ValueEnum};
@@ -83,8 +83,8 @@ struct Options {
     /// Also measure this `troupe`, with as many nodes; it runs conditional writes only if it knows them
     #[arg(long, value_name = "PATH")]
     against: Option<PathBuf>,
-    /// Also measure etcd, with as many members, and without `--cluster` Redis; as root, install them with apt-get if
-    /// they are missing. `sites` measures etcd, and a `garage` that is on the path
+    /// Also measure a `garage` that is on the path and etcd, with as many nodes, and without `--cluster` Redis; as root,
+    /// install the latter two with apt-get if they are missing
     #[arg(long = "others", conflicts_with_all = ["is_running", "stored"])]
     has_others: bool,
     /// Start this many nodes, with three replicas of everything; if nothing else is compared, also measure a single node
@@ -120,10 +120,10 @@ struct Options {
     /// Jobs that stay leased during the second half of `queue`
     #[arg(long, value_name = "JOBS", default_value_t = 50_000)]
     claimed: usize,
-    /// Seconds of one measurement of `cold`, `users` and `ycsb`, which have no rounds
+    /// Seconds of one measurement of `cold` and `users`, which have no rounds
     #[arg(long = "span", value_name = "SECONDS", default_value_t = 5.0)]
     span_seconds: f64,
-    /// Memory of a cold server in `cold` and `ycsb`, with its page cache
+    /// Memory of a cold server in `cold`, with its page cache
     #[arg(long = "memory", value_name = "MIB", default_value_t = 400)]
     memory_mib: u64,
     /// Items that `cold` stores on a single node
@@ -135,12 +135,9 @@ struct Options {
     /// Items that `backup` stores on three nodes
     #[arg(long, value_name = "ITEMS", default_value = "2000000")]
     backup_items: NonZeroUsize,
-    /// Items in a partition; `backup`, `cold` and `refill` measure each of these, and `ycsb` the first
+    /// Items in a partition; `backup`, `cold` and `refill` measure each of these
     #[arg(long, value_name = "ITEMS", value_delimiter = ',', default_value = "1000,1")]
     partition_items: Vec<NonZeroUsize>,
-    /// Records of 1,000 bytes that `ycsb` stores
-    #[arg(long, value_name = "COUNT", default_value = "1000000")]
-    records: NonZeroUsize,
     /// Only these attacks of `users`
     #[arg(long, value_delimiter = ',')]
     attacks: Option<Vec<users::Attack>>,
@@ -213,7 +210,7 @@ fn workloads() -> PossibleValuesParser {
         (backup::NAME, "Backups of three nodes, beside `k2v-cli export`; only if named"),
         (SITES, "Round trips and idle bytes of three nodes that are 100 ms apart; needs root; only if named"),
         (users::NAME, "What a user notices of attacks by other users of its key; only if named"),
-        (ycsb::NAME, "YCSB's workloads A to F on a single node, in memory and cold; only if named"),
+        (postgres::NAME, "The load of `queue` on a single PostgreSQL, with `SKIP LOCKED`; only if named"),
     ];
     let rows = Workload::value_variants().iter().filter_map(Workload::to_possible_value);
     PossibleValuesParser::new(
@@ -233,7 +230,16 @@ fn main() {
     if !options.skips_disk_probe {
         disk::probe(&folder).expect("the disk can be written to");
     }
-    let apart = [cold::NAME, refill::NAME, SITES, users::NAME, ycsb::NAME];
+    let apart = [
+        backup::NAME,
+        cold::NAME,
+        footprint::NAME,
+        polls::NAME,
+        postgres::NAME,
+        refill::NAME,
+        SITES,
+        users::NAME,
+    ];
     if options.only.as_ref().is_none_or(|only| only.iter().any(|name| !apart.contains(&name.as_str()))) {
         compare(&options, &folder);
     }
@@ -260,8 +266,8 @@ fn main() {
     if options.names(users::NAME) {
         users::print(&options);
     }
-    if options.names(ycsb::NAME) {
-        ycsb::print(&options, &folder);
+    if options.names(postgres::NAME) {
+        postgres::print(&options, &folder);
     }
 }
 
@@ -291,6 +297,8 @@ fn compare(options: &Options, folder: &Path) {
         nodes.push(("single node", node::start(Home::for_build(&options.program))));
     }
     let others = if options.has_others { start_others(options, folder) } else { Vec::new() };
+    let garage = (options.has_others && garage::is_installed())
+        .then(|| garage::start(options.cluster.map_or(1, NonZeroUsize::get), &folder.join("garage")));
     let bare = bare::start(folder);
 
     let mut contestants = vec![
@@ -298,6 +306,11 @@ fn compare(options: &Options, folder: &Path) {
         Contestant { name: "bare actix-web", server: &bare, api: Api::Bare(&own) },
     ];
     contestants.extend(nodes.iter().map(|(name, node)| Contestant::of_node(name, node)));
+    contestants.extend(garage.iter().map(|node| Contestant {
+        name: "Garage",
+        server: &node.server,
+        api: Api::Garage(node),
+    }));
     contestants.extend(others.iter().map(|(name, api, server)| Contestant { name, server, api: *api }));
     if options.includes(idle::NAME) {
         idle::print(options, &contestants);
@@ -314,11 +327,7 @@ fn start_others(options: &Options, folder: &Path) -> Vec<(&'static str, Api<'sta
     let mut others = Vec::new();
     if debian::provide(etcd::PACKAGE, etcd::PROGRAM) {
         let members = options.cluster.map_or(1, NonZeroUsize::get);
-        others.push((
-            "etcd",
-            Api::Etcd,
-            etcd::start(members, &folder.join("etcd"), "").expect("etcd starts"),
-        ));
+        others.push(("etcd", Api::Etcd, etcd::start(members, &folder.join("etcd")).expect("etcd starts")));
     }
     // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
     if options.is_single() && debian::provide(redis::PACKAGE, redis::PROGRAM) {

@@ -39,11 +39,10 @@ pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
         command("ZADD", std::iter::once(keys[0].partition.clone().into_bytes()).chain(members))
     };
     match operation {
-        Operation::Read(key) | Operation::ReadSiblings(key) => command("GET", [name(key)]),
-        Operation::Insert(key) | Operation::Update(key, _) => command("SET", item(key)),
+        Operation::Read(key) => command("GET", [name(key)]),
+        Operation::Insert(key) => command("SET", item(key)),
         Operation::Create(key) => command("SET", [name(key), value.to_vec(), "NX".into()]),
         Operation::Batch(keys) => command("MSET", keys.iter().flat_map(item)),
-        Operation::SortedInsert(key) => add_sorted(std::slice::from_ref(key)),
         Operation::SortedBatch(keys) => add_sorted(keys),
         Operation::Range(Key { partition, sort }, limit) => {
             let words = [partition, &format!("[{sort}"), "+", "LIMIT", "0", &limit.to_string()];

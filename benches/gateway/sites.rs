@@ -3,17 +3,17 @@
 //! Each node has a network namespace, and the switch of the torture suite delays the packets between them. A client is next to
 //! its node. Every call is made at each site on the same partition, so one site is that of the partition's leader.
 
-use crate::{Options, debian, etcd};
+use crate::{Options, debian, etcd, garage};
 use serde_json::{Value, json};
 use std::io::BufRead;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use troupe_harness::network::{self, Network, Sites};
 use troupe_harness::{
-    BUCKET, Client, Connection, Credentials, Process, RPC_SECRET, Request, Response, base64, run,
-    unconfigured, unique, wait_for_status, wait_until,
+    BUCKET, Client, Connection, Process, Request, Response, base64, unconfigured, unique, wait_for_status,
+    wait_until,
 };
 
 const SITES: usize = 3;
@@ -24,7 +24,6 @@ const SUBSCRIBING: Duration = Duration::from_millis(600);
 
 const PEER_PORT: u16 = 3901;
 const CLIENT_PORT: u16 = 3904;
-const KEY_ID: &str = "GK0123456789abcdef01234567";
 const VALUE: [u8; 256] = [b'v'; 256];
 
 /// The items of the partition `range`, and the partitions with one item each.
@@ -69,15 +68,10 @@ pub(crate) fn print(options: &Options, folder: &Path) {
     let mut columns =
         vec![("Troupe", measure_k2v(options, &network, &options.program, &folder.join("troupe")))];
     if options.has_others {
-        match Command::new("garage").arg("--version").output() {
-            Ok(version) => {
-                println!("{}", String::from_utf8_lossy(&version.stdout));
-                columns.push((
-                    "Garage",
-                    measure_k2v(options, &network, "garage".as_ref(), &folder.join("garage")),
-                ));
-            }
-            Err(error) => println!("skipped: garage: it is not on the path: {error}\n"),
+        if garage::is_installed() {
+            let cells =
+                measure_k2v(options, &network, garage::PROGRAM.as_ref(), &folder.join("garage-sites"));
+            columns.push(("Garage", cells));
         }
         if debian::provide(etcd::PACKAGE, etcd::PROGRAM) {
             columns.push(("etcd", measure_etcd(options, &network, &folder.join("etcd-sites"))));
@@ -112,6 +106,11 @@ fn column(options: &Options, network: &Network, timer: Timer<'_>) -> Vec<String>
     cells
 }
 
+/// Each site's address for clients, and that for peers.
+fn addresses(network: &Network) -> Vec<(SocketAddr, SocketAddr)> {
+    (0..SITES).map(|site| (network.address(site, CLIENT_PORT), network.address(site, PEER_PORT))).collect()
+}
+
 /// A command that runs at a site, and ends with this process.
 fn at_site(network: &Network, site: usize, program: &Path) -> Command {
     let mut command = unconfigured("ip".as_ref());
@@ -140,8 +139,8 @@ fn woken_after(write: impl FnOnce() + Send, wait: impl FnOnce()) -> Duration {
 // ---- Troupe and Garage ----
 
 fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Path) -> Vec<String> {
-    let credentials = Credentials::new(KEY_ID, &"5".repeat(64));
-    let _nodes = start_k2v(network, program, folder, &credentials);
+    let credentials = garage::credentials();
+    let _nodes = garage::start_nodes(&addresses(network), folder, |site| at_site(network, site, program));
     let client = |site| Client::new(network.address(site, CLIENT_PORT), credentials.clone(), BUCKET);
     let clients: Vec<Client> = (0..SITES).map(client).collect();
     for client in &clients {
@@ -167,52 +166,6 @@ fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Pa
 fn stored_keys() -> impl Iterator<Item = (String, String)> {
     let range = (0..RANGE_ITEMS).map(|number| ("range".to_owned(), format!("{number:03}")));
     range.chain((0..PARTITIONS).map(|number| (format!("one-{number}"), "a".to_owned())))
-}
-
-/// Both servers take the same configuration and commands.
-fn start_k2v(network: &Network, program: &Path, folder: &Path, key: &Credentials) -> Vec<Process> {
-    let files: Vec<PathBuf> = (0..SITES).map(|site| configure(network, site, folder)).collect();
-    let command = |site: usize, line: &str| {
-        let mut command = at_site(network, site, program);
-        command.arg("-c").arg(&files[site]).args(line.split(' '));
-        command
-    };
-    let until_done = |site: usize, line: &str| {
-        wait_until(line, || match run(command(site, line)) {
-            ran if ran.is_success() => Ok(ran.text()),
-            ran => Err(format!("{ran:?}")),
-        })
-    };
-    let start = |site: usize| Process::start(command(site, "server"), &files[site].with_extension("log"));
-    let nodes = (0..SITES).map(start).collect();
-    let ids: Vec<String> = (0..SITES).map(|site| until_done(site, "node id -q")[..64].to_owned()).collect();
-    for (site, id) in ids.iter().enumerate() {
-        for other in 0..site {
-            until_done(other, &format!("node connect {id}@{}", network.address(site, PEER_PORT)));
-        }
-        until_done(0, &format!("layout assign -z site{site} -c 1G {id}"));
-    }
-    until_done(0, "layout apply --version 1");
-    until_done(0, &format!("bucket create {BUCKET}"));
-    until_done(0, &format!("key import --yes -n sites {} {}", key.key_id, key.secret));
-    until_done(0, &format!("bucket allow {BUCKET} --read --write --key {}", key.key_id));
-    nodes
-}
-
-fn configure(network: &Network, site: usize, folder: &Path) -> PathBuf {
-    let folder = folder.join(site.to_string());
-    let peers = network.address(site, PEER_PORT);
-    let clients = network.address(site, CLIENT_PORT);
-    let text = format!(
-        "metadata_dir = {:?}\ndata_dir = {:?}\nreplication_factor = {SITES}\nrpc_secret = '{RPC_SECRET}'\n\
-         rpc_bind_addr = '{peers}'\nrpc_public_addr = '{peers}'\n\
-         [s3_api]\ns3_region = 'garage'\n[k2v_api]\napi_bind_addr = '{clients}'\n",
-        folder.join("meta"),
-        folder.join("data"),
-    );
-    let file = folder.join("node.toml");
-    std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, text)).expect("a temporary folder");
-    file
 }
 
 /// `far` is a client at another site.
@@ -275,9 +228,7 @@ fn request_id() -> String {
 // ---- etcd ----
 
 fn measure_etcd(options: &Options, network: &Network, folder: &Path) -> Vec<String> {
-    let addresses: Vec<_> = (0..SITES)
-        .map(|site| (network.address(site, CLIENT_PORT), network.address(site, PEER_PORT)))
-        .collect();
+    let addresses = addresses(network);
     let start = |site| {
         let mut command = at_site(network, site, etcd::PROGRAM.as_ref());
         Process::spawn(command.args(etcd::arguments(site, &addresses, folder)).stderr(Stdio::null()))

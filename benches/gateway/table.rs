@@ -71,7 +71,8 @@ fn measure(group: &[Workload], options: &Options, contestants: &[Contestant<'_>]
         // Each round begins with another series.
         for turn in 0..turns {
             let series = &mut all[(turn + round * (turns / rounds).max(1)) % turns];
-            series.runs.push(contestants[series.contestant].measure(series.workload, round, options));
+            let run = contestants[series.contestant].measure(series.workload, &series.runs, options);
+            series.runs.push(run);
         }
     }
     all.sort_by_key(|series| series.workload as u8);

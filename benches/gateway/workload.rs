@@ -56,13 +56,7 @@ pub(crate) struct Key {
 /// One request.
 pub(crate) enum Operation {
     Read(Key),
-    /// A read that accepts concurrent values.
-    ReadSiblings(Key),
     Insert(Key),
-    /// An insert of an item that ranges will read.
-    SortedInsert(Key),
-    /// Overwrites an item. K2V needs the causality token of a read for that.
-    Update(Key, Option<String>),
     Create(Key),
     Replace(Key),
     Batch(Vec<Key>),
@@ -208,7 +202,7 @@ pub(crate) fn scrambled(round: usize, n: usize) -> String {
 }
 
 /// Evenly spread bits for each round and number (the finaliser of SplitMix64).
-pub(crate) fn hashed(round: usize, n: usize) -> u64 {
+fn hashed(round: usize, n: usize) -> u64 {
     let mut z = (round as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(n as u64);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
