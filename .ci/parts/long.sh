@@ -91,31 +91,27 @@ fuzzing() {
 # Each documented benchmark once, at its smallest. The numbers mean nothing: this checks that the commands work.
 benchmarks() {
     local why troupe=$built/debug/troupe
-    local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10)
+    local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10 --no-disk-probe)
+    build
     cargo test --workspace --no-run --bench gateway --bench lane --bench neighbours --bench scale
-    # The benchmark installs etcd and Redis itself, with apt.
-    "${gateway[@]}" --others --threads --items 1000 --deleted 1000 --claimed 100 | tee "$scratch/gateway"
-    "${gateway[@]}" --no-disk-probe --others --cluster 3 --deleted 1000 \
-        --only idle,read,insert,create,replace,batch,scatter,range,lone-read,lone-insert,deletions
-    "${gateway[@]}" --no-disk-probe --cluster 3 --only insert,counter,queue --claimed 100
-    "${gateway[@]}" --no-disk-probe --only users --attack-percent 1 --span 0.1
-    "${gateway[@]}" --no-disk-probe --only users --attack-percent 1 --span 0.1 --cluster 3 --attacks conditions
-    "${gateway[@]}" --no-disk-probe --only backup --backup-items 2000 --partition-items 100 --span 0.1
-    "${gateway[@]}" --no-disk-probe --program "$troupe" --against "$troupe" --stored 1000 --only random
-    "${gateway[@]}" --no-disk-probe --others --only cold,refill,ycsb --span 0.1 \
-        --cold-items 2000 --refill-items 2000 --records 2000 | tee -a "$scratch/gateway"
+    # The benchmark installs etcd, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
-    "${gateway[@]}" --no-disk-probe --others --only sites --idle 1 | tee -a "$scratch/gateway"
-    python3 -B docs/images/ycsb.py "in memory" <"$scratch/gateway" >/dev/null
+    benches/report.py --smallest --program "$troupe" --benchmarks "$built/debug/deps" | tee "$scratch/report"
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"
-    done < <(sed -n 's/^skipped: //p' "$scratch/gateway" | sort -u)
+    done < <(sed -n 's/^skipped: //p' "$scratch/report" | sort -u)
+    # What the report leaves out.
+    "${gateway[@]}" --threads --items 1000 --deleted 1000 --claimed 100
+    "${gateway[@]}" --cluster 3 --deleted 1000 --only replace,scatter,deletions
+    "${gateway[@]}" --only cold,refill --span 0.1 --partition-items 1 --cold-items 2000 --refill-items 2000
+    "${gateway[@]}" --only users --attack-percent 1 --span 0.1
+    "${gateway[@]}" --only users --attack-percent 1 --span 0.1 --cluster 3 --attacks conditions
+    "${gateway[@]}" --program "$troupe" --against "$troupe" --stored 1000 --only random
     cargo test --workspace --bench lane -- --milliseconds 10
     cargo test --workspace --bench lane -- --milliseconds 10 --sizes 10000
     cargo test --workspace --bench lane -- --partitions 1000
     cargo test --workspace --bench neighbours -- --writes 20
-    cargo test --workspace --bench scale -- 10
 }
 
 # Exports a new seed, unless the variable is set, and adds it to the command that repeats the part.

@@ -118,7 +118,7 @@ fn print_continuous(cluster: &mut Cluster, options: &Options, shape: Shape, repo
         median(ratios.iter().copied())
     );
     println!(
-        "| highest lag at half that rate | {:.0} of {:.0} inserts/s | {lag_s:.1} s |",
+        "| a continuous backup's highest lag, at half the load | {:.0} of {:.0} inserts/s | {lag_s:.1} s |",
         rates[2], rates[0]
     );
     println!("| memory of the whole node that ships | | {} MiB |\n", memory_kib >> 10);

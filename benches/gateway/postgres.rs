@@ -15,7 +15,7 @@ pub(crate) const NAME: &str = "postgres";
 
 const WORKERS: [usize; 3] = [1, 10, 100];
 /// Jobs that are due for each second of a measurement. It fails if they run out.
-const JOBS_PER_SECOND: usize = 30_000;
+const JOBS_PER_SECOND: usize = 20_000;
 /// The user and group `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65534;
 
@@ -37,16 +37,14 @@ pub(crate) fn print(options: &Options, folder: &Path) {
         return;
     }
     let server = Postgres::start(folder.join(NAME));
-    // pgbench takes whole seconds.
-    let seconds = options.seconds.ceil() as usize;
+    // A round is one second. The one before them warms the server's new processes up.
+    let seconds = 1 + options.rounds.get();
     println!("| PostgreSQL: workers, claimed jobs | jobs/s |\n|---|---|");
     for claimed in [0, options.claimed] {
         for workers in WORKERS {
-            let round = |_| {
-                server.fill(JOBS_PER_SECOND * seconds, claimed);
-                server.jobs_per_second(workers, seconds)
-            };
-            println!("| {workers}, {claimed} | {:.0} |", median((0..options.rounds.get()).map(round)));
+            server.fill(JOBS_PER_SECOND * seconds, claimed);
+            let rates = server.jobs_by_second(workers, seconds);
+            println!("| {workers}, {claimed} | {:.0} |", median(rates.into_iter().skip(1)));
         }
     }
     println!();
@@ -100,16 +98,15 @@ impl Postgres {
         output(psql);
     }
 
-    fn jobs_per_second(&self, workers: usize, seconds: usize) -> f64 {
+    fn jobs_by_second(&self, workers: usize, seconds: usize) -> Vec<f64> {
         let script = self.folder.join("job.sql");
         fs::write(&script, JOB).expect("the folder is writable");
         let mut pgbench = client("pgbench", self.address);
-        pgbench.args(["--no-vacuum", "--protocol=prepared", "--file"]).arg(script);
+        pgbench.args(["--no-vacuum", "--protocol=prepared", "--progress=1", "--file"]).arg(script);
         pgbench.args([format!("--client={workers}"), format!("--time={seconds}")]);
-        let report = output(pgbench);
-        let rate =
-            report.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok());
-        rate.unwrap_or_else(|| panic!("pgbench reports no rate: {report}"))
+        // `progress: 2.0 s, 953.1 tps, …`
+        let rate = |line: &str| line.strip_prefix("progress: ")?.split(' ').nth(2)?.parse().ok();
+        output(pgbench).lines().filter_map(rate).collect()
     }
 }
 
@@ -140,5 +137,5 @@ fn client(name: &str, server: SocketAddr) -> Command {
 fn output(command: Command) -> String {
     let ran = run(command);
     assert!(ran.is_success(), "{ran:?}");
-    ran.text()
+    ran.printed()
 }

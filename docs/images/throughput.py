@@ -1,20 +1,53 @@
-"""Draws the table "One node" of the performance page.
+"""Draws the tables "One node" and "Three nodes" of the performance page. `benches/report.py` runs this.
 
-    python3 -B docs/images/throughput.py >docs/images/throughput.svg
+    python3 -B docs/images/throughput.py [PAGE] >docs/images/throughput.svg
 """
 
+import sys
 from pathlib import Path
 
-import bars
+PANELS = {"one": "One node", "three": "Three nodes"}
+WORKLOADS = {"read": "read", "insert": "insert", "range": "read 100 items"}
+COLOURS = {"Troupe": "#4353d9", "Garage": "#3f9d6b", "etcd": "#8b949e", "Redis": "#d9904a"}
+WIDTH, TOP, LEFT, PANEL_WIDTH, BAR_WIDTH_MAX, BAR_HEIGHT, GAP = 780, 88, 190, 295, 220, 18, 16
+GROUP_HEIGHT = BAR_HEIGHT * len(COLOURS) + GAP
+HEIGHT = TOP + GROUP_HEIGHT * len(WORKLOADS)
 
-WORKLOADS = {"read": "read", "insert": "insert", "create": "insert if absent", "range": "read 100 items"}
 
-page = (Path(__file__).parent.parent / "design/performance.md").read_text()
-section = page.split("\n## One node\n")[1].split("\n## ")[0]
-rates = {name.split("`")[1]: row for name, row in bars.rates(section).items()}
-bars.draw(
-    "Requests a second on one node",
-    "Values of 256 bytes, 64 connections, every write synced to disk. Medians of the rounds.",
-    {label: rates[name] for name, label in WORKLOADS.items()},
-    left=200,
-)
+def rates(page, section):
+    """The rate of each workload and server that the section's table has."""
+    block = page.split(f"<!-- {section} -->")[1].split(f"<!-- /{section} -->")[0]
+    head, _, *rows = ([cell.strip() for cell in line.split("|")] for line in block.splitlines() if line.startswith("|"))
+    cells = {(row[1], column.removesuffix(" /s")): cell for row in rows for column, cell in zip(head, row) if cell}
+    return {key: int(cell.replace(",", "")) for key, cell in cells.items() if key[0] in WORKLOADS and key[1] in COLOURS}
+
+
+def text(x, y, content, attributes=""):
+    print(f'<text x="{x}" y="{y}"{attributes}>{content}</text>')
+
+
+page = Path(sys.argv[1] if sys.argv[1:] else Path(__file__).parent.parent / "design/performance.md").read_text()
+panels = {title: rates(page, section) for section, title in PANELS.items()}
+fastest = max(1, *(rate for panel in panels.values() for rate in panel.values()))
+print(f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{HEIGHT}" viewBox="0 0 {WIDTH} {HEIGHT}"')
+print('     font-family="sans-serif" font-size="13" fill="#1f2328">')
+print(f'<rect width="{WIDTH}" height="{HEIGHT}" rx="6" fill="#fff"/>')
+text(16, 26, "Requests a second", ' font-size="15" font-weight="bold"')
+text(16, 46, "Values of 256 bytes, 64 connections, every write synced to disk. All processes share one machine.")
+for column, title in enumerate(panels):
+    text(LEFT + PANEL_WIDTH * column, TOP - 10, title, ' font-weight="bold"')
+for group, (workload, label) in enumerate(WORKLOADS.items()):
+    top = TOP + GROUP_HEIGHT * group
+    text(16, top + 13, label, ' font-weight="bold"')
+    for row, (server, colour) in enumerate(COLOURS.items()):
+        y = top + BAR_HEIGHT * row
+        text(LEFT - 6, y + 13, server, ' text-anchor="end"')
+        for column, panel in enumerate(panels.values()):
+            x = LEFT + PANEL_WIDTH * column
+            if (rate := panel.get((workload, server))) is None:
+                text(x, y + 13, "not measured", ' fill="#8b949e"')
+                continue
+            length = max(1, round(BAR_WIDTH_MAX * rate / fastest))
+            print(f'<rect x="{x}" y="{y}" width="{length}" height="{BAR_HEIGHT - 2}" fill="{colour}"/>')
+            text(x + length + 6, y + 13, f"{rate:,}")
+print("</svg>")

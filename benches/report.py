@@ -1,0 +1,282 @@
+#!/usr/bin/env python3
+"""Measures the figures of the pages on performance and scale, and writes them there and into the README's plot.
+
+A section replaces the lines between `<!-- NAME -->` and `<!-- /NAME -->`. One that fails or cannot run leaves them as they
+are, and the others go on. The benchmarks' whole output is kept in target/report.
+"""
+
+import argparse
+import datetime
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+BUILT = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+OUTPUT = BUILT / "report"
+PAGE_WORDS_MAX = 1500
+# Ends a benchmark that hangs.
+RUN_SECONDS_MAX = 600
+# The options of the load generator: the value in a report, and that with `--smallest`.
+SIZES = {
+    "seconds": (0.5, 0.05),
+    "rounds": (3, 1),
+    "partitions": (100, 10),
+    "rest": (2, 0.1),
+    "span": (1.5, 0.1),
+    "idle": (20, 1),
+    "claimed": (20_000, 100),
+    "items": (800_000, 1000),
+    "partition-items": (1000, 100),
+    "cold-items": (2_000_000, 2000),
+    "memory": (200, 200),
+    "refill-items": (200_000, 2000),
+    "backup-items": (300_000, 2000),
+}
+
+
+class NoTable(Exception):
+    """A benchmark has not printed a table that a section needs."""
+
+
+class Table:
+    """A Markdown table. The first cell of a row is its name."""
+
+    def __init__(self, head, rows):
+        self.head = head
+        self.rows = rows
+
+    def only(self, *columns):
+        """The names and these columns. The column of a peer that was skipped is left out."""
+        places = [0] + [self.head.index(column) for column in columns if column in self.head]
+        return Table([self.head[at] for at in places], [[row[at] for at in places] for row in self.rows])
+
+    def add(self, title, other, column):
+        """Appends a column of another table, whose rows have the same names."""
+        cells = {row[0]: row[other.head.index(column)] for row in other.rows}
+        self.head.append(title)
+        for row in self.rows:
+            row.append(cells.get(row[0], ""))
+
+    def __str__(self):
+        lines = ["|" + "".join(f" {cell} |" if cell else " |" for cell in row) for row in [self.head, *self.rows]]
+        lines.insert(1, "|" + "---|" * len(self.head))
+        return re.sub(r"(?<![.\d])\d{4,}", lambda number: f"{int(number[0]):,}", "\n".join(lines))
+
+
+def table(output, title):
+    """The table whose first cell begins with `title`."""
+    for text in re.findall(r"(?:^\|.*\n)+", output, re.MULTILINE):
+        head, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in text.splitlines())
+        if head[0].startswith(title):
+            return Table(head, rows)
+    raise NoTable(title)
+
+
+class Section:
+    """Runs the benchmarks of one section. Each method with a section's name returns its paragraphs and tables."""
+
+    def __init__(self, name, options):
+        self.options = options
+        self.log = OUTPUT / f"{name}.log"
+        self.log.write_text("")
+
+    def setup(self):
+        output = self.gateway("--only idle --others")
+        disk = re.search(r"The disk: .* synced in \S+ ms", output)[0]
+        ready = re.search(r"An empty folder serves .*", output)[0]
+        # conda-forge's build of Garage prints only its commit.
+        packages = (Path(shutil.which("garage") or "/").parent.parent / "conda-meta").glob("garage-*")
+        output = "".join(f"garage {package.name.split('-')[1]}\n" for package in packages) + output
+        peers = {"Garage": r"(?m)^garage (\S+)", "etcd": r"etcd Version: (\S+)", "Redis": r"Redis server v=(\S+)"}
+        versions = [f"{name} {found[1]}" for name, pattern in peers.items() if (found := re.search(pattern, output))]
+        generator = "test" if "debug" in self.options.benchmarks["gateway"].parts else "optimised"
+        return [f"{datetime.date.today()}: {', '.join(versions)}; {generator} build of the load generator.\n{disk}. {ready}"]
+
+    def one(self):
+        return [self.rates("--only read,insert,create,set,range,lone-insert")]
+
+    def three(self):
+        return [self.rates("--only read,insert,create,set,range,lone-insert --cluster 3")]
+
+    def sites(self):
+        return [table(self.gateway("--no-disk-probe --only sites --others", rounds=2, rest=5), "round trips")]
+
+    def transactions(self):
+        three = self.gateway("--no-disk-probe --only counter,queue --cluster 3", rounds=2)
+        one = self.gateway("--no-disk-probe --only queue", rounds=2)
+        postgres = self.gateway("--no-disk-probe --only postgres")
+        queue = table(three, "take and").only()
+        queue.head[0] = "jobs/s: workers, claimed jobs"
+        queue.add("three nodes", table(three, "take and"), "jobs/s")
+        queue.add("one node", table(one, "take and"), "jobs/s")
+        if version := re.search(r"\(PostgreSQL\) (\d+)", postgres):
+            queue.add(f"PostgreSQL {version[1]}", table(postgres, "PostgreSQL"), "jobs/s")
+        return [table(three, "50 clients").only("increments/s", "writes refused"), queue]
+
+    def cold(self):
+        cold = table(self.gateway("--no-disk-probe --only cold"), "one node, cold")
+        shown = ("stored by", "start until", "cold ", "KiB for a cold", "bystander's median, beside")
+        cold.rows = [row for row in cold.rows if row[0].startswith(shown)]
+        return [cold]
+
+    def disk(self):
+        output = self.gateway("--no-disk-probe --only footprint,poll", rest=12)
+        sizes = table(output, f"{self.size('items')} items").only("disk", "compacted", "at rest")
+        sizes.head = [name.replace("at rest", "memory at rest") for name in sizes.head]
+        refill = table(self.gateway("--no-disk-probe --only refill"), "three nodes")
+        refill.rows = [row for row in refill.rows if "filling" in row[0]]
+        return [sizes, re.search(r"\d+ waiting polls .*", output)[0], refill]
+
+    def backups(self):
+        backups = table(self.gateway("--no-disk-probe --only backup", rounds=1, span=6), "backups")
+        # The ratio of a single round is noise.
+        backups.rows = [row for row in backups.rows if not row[0].startswith("highest rate")]
+        return [backups]
+
+    def scale(self):
+        nodes = "3" if self.options.smallest else "3,30,300"
+        return [table(self.run([self.options.benchmarks["scale"], nodes]), "nodes")]
+
+    def rates(self, arguments):
+        rates = table(self.gateway(f"--no-disk-probe --others {arguments}"), "workload")
+        return rates.only("Troupe /s", "p99 ms", "Garage /s", "etcd /s", "Redis /s")
+
+    def size(self, name):
+        return SIZES[name][self.options.smallest]
+
+    def gateway(self, arguments, **in_report):
+        """Runs the load generator. `in_report` replaces some of `SIZES`, except with `--smallest`."""
+        sizes = {name: self.size(name) for name in SIZES} | ({} if self.options.smallest else in_report)
+        command = [self.options.benchmarks["gateway"], "--program", self.options.program, *arguments.split()]
+        return self.run(command + [f"--{name}={value}" for name, value in sizes.items()])
+
+    def run(self, command):
+        """Returns what the command prints. It and its servers end however this ends."""
+        with self.log.open("a") as log:
+            print("$", *command, file=log, flush=True)
+            start = log.tell()
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, start_new_session=True)
+            try:
+                code = process.wait(RUN_SECONDS_MAX)
+            finally:
+                if process.poll() is None:
+                    os.killpg(process.pid, signal.SIGKILL)
+        if code != 0:
+            raise RuntimeError(f"the benchmark has ended with {code}")
+        return self.log.read_bytes()[start:].decode()
+
+
+# The page of each section.
+PAGES = dict.fromkeys(["setup", "one", "three", "sites", "transactions", "cold", "disk", "backups"], "performance.md")
+PAGES["scale"] = "scale.md"
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"only these of: {', '.join(PAGES)}")
+    parser.add_argument("--program", type=Path, help="this `troupe`, with `k2v-cli` beside it, instead of a `dist` build")
+    parser.add_argument(
+        "--benchmarks",
+        type=Path,
+        metavar="FOLDER",
+        help="the newest builds of the benchmarks `gateway` and `scale` in this folder, such as target/debug/deps",
+    )
+    parser.add_argument("--smallest", action="store_true", help="a trial: its pages and its plot go to target/report")
+    options = parser.parse_args()
+    for name in options.sections:
+        if name not in PAGES:
+            parser.error(f"there is no section {name!r}. The sections are: {', '.join(PAGES)}")
+    options.program = options.program.resolve() if options.program else build_program()
+    if options.benchmarks:
+        options.benchmarks = {name: newest(options.benchmarks, name) for name in ["gateway", "scale"]}
+    else:
+        options.benchmarks = build_benchmarks()
+    return options
+
+
+def build_program():
+    """`cargo bench` builds a `troupe` too, but with the features that tests need."""
+    subprocess.run(["cargo", "build", "--locked", "--profile", "dist"], cwd=ROOT, check=True)
+    return BUILT / "dist/troupe"
+
+
+def build_benchmarks():
+    command = "cargo bench --locked --workspace --no-run --bench gateway --bench scale --message-format json-render-diagnostics"
+    messages = subprocess.run(command.split(), cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout.splitlines()
+    return {one["target"]["name"]: Path(one["executable"]) for one in map(json.loads, messages) if one.get("executable")}
+
+
+def newest(folder, name):
+    builds = [path.resolve() for path in folder.glob(f"{name}-*") if not path.suffix]
+    if not builds:
+        sys.exit(f"{folder} has no benchmark {name}: run `cargo test --workspace --no-run --bench {name}`")
+    return max(builds, key=os.path.getmtime)
+
+
+def origin(options):
+    """The program's commit, and the machine."""
+    version = subprocess.run([options.program, "--version"], check=True, capture_output=True, text=True).stdout
+    commit = re.search(r"commit ([^)]+)", version)
+    model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    processor = " ".join(model[1].split()[:3]) if model else os.uname().machine
+    gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    return f"{commit[0] if commit else version.strip()}, {len(os.sched_getaffinity(0))} cores, {processor}, {gib:.0f} GiB"
+
+
+def measure(name, options, page):
+    """Writes one section into the page. Returns lines for the summary, which begin with `FAILED` or `skipped`."""
+    section = Section(name, options)
+    failure = None
+    try:
+        parts = getattr(section, name)()
+        command = f"benches/report.py {'--smallest ' * options.smallest}{name}"
+        block = "\n\n".join([*map(str, parts), f"*`{command}`: {origin(options)}.*"])
+        before, rest = page.read_text().split(f"<!-- {name} -->\n")
+        _, after = rest.split(f"<!-- /{name} -->\n")
+        page.write_text(f"{before}<!-- {name} -->\n\n{block}\n\n<!-- /{name} -->\n{after}")
+        print(block, end="\n\n", flush=True)
+    except Exception as error:  # The other sections must go on, whatever has happened.
+        failure = error
+    output = section.log.read_text()
+    remarks = sorted(set(re.findall(r"^skipped: .*", output, re.MULTILINE)))
+    is_skipped = isinstance(failure, NoTable) and output.strip().splitlines()[-1] in remarks
+    if failure and not is_skipped:
+        remarks.append(f"FAILED: {name}: {failure!r}; see {section.log}")
+    return remarks
+
+
+def main():
+    options = parse_options()
+    # Cargo sets this for the benchmarks that it runs.
+    os.environ["CARGO_BIN_EXE_troupe"] = str(options.program)
+    OUTPUT.mkdir(parents=True, exist_ok=True)
+    pages = ROOT / "docs/design"
+    plot = ROOT / "docs/images/throughput.svg"
+    if options.smallest:
+        for page in set(PAGES.values()):
+            (OUTPUT / page).write_text((pages / page).read_text())
+        pages = OUTPUT
+        plot = OUTPUT / plot.name
+    summary = []
+    for name in options.sections or PAGES:
+        print(f"--- {name}", flush=True)
+        begun = time.monotonic()
+        remarks = measure(name, options, pages / PAGES[name])
+        summary += [f"{time.monotonic() - begun:4.0f} s  {name}", *remarks]
+    for page in sorted(set(PAGES.values())):
+        if (words := len((pages / page).read_text().split())) > PAGE_WORDS_MAX:
+            summary.append(f"FAILED: {page} has {words} words: shorten it to {PAGE_WORDS_MAX}")
+    print("--- summary", *summary, sep="\n", flush=True)
+    plot.write_bytes(subprocess.check_output([sys.executable, "-B", ROOT / "docs/images/throughput.py", pages / "performance.md"]))
+    return int(any(line.startswith("FAILED") for line in summary))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
