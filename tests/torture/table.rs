@@ -1,4 +1,4 @@
-//! The table of `docs/design/reliability.md`, made from the lines that runs left in a report.
+//! The table of the mode `table` (`docs/design/reliability.md`), made from the lines that runs left in a report.
 
 use serde_json::Value;
 use std::collections::BTreeMap;
