@@ -33,7 +33,7 @@ python_client() {
     # For pip, 0 switches the isolation off: hatchling is installed already.
     PYTHON=$python PIP_NO_BUILD_ISOLATION=0 "$root/client/package.sh" release python
     "$python" -m pip install --quiet --no-index "release/troupe_k2v-$version-py3-none-any.whl"
-    for page in docs/tutorial.md docs/how-to/{clients,writes,patterns}.md client/python/README.md; do
+    for page in README.md docs/tutorial.md docs/how-to/{clients,writes,patterns}.md client/python/README.md; do
         try_examples "$page" py "$python"
     done
     suites+=("$python -m unittest discover client/python/tests")
