@@ -108,6 +108,8 @@ pub(super) enum CliError {
     LayoutRefused(String),
     #[error("`{0}` is not a zone redundancy: give a number of zones, or `max`")]
     Redundancy(String),
+    #[error("no node is in the zone {0:?}: name zones that `troupe layout show` lists, or `all` alone")]
+    NoSuchZone(String),
     #[error("key {key} has no name `{alias}` for any bucket")]
     NoLocalAlias { key: String, alias: String },
     #[error("cannot read {}: {source}", .path.display())]
@@ -152,6 +154,7 @@ impl CliError {
             | CliError::CannotDelegate { .. }
             | CliError::NoRoleYet(_)
             | CliError::Redundancy(_)
+            | CliError::NoSuchZone(_)
             | CliError::ReadFile { .. }
             | CliError::CorsFile { .. } => 2,
             CliError::Node(_)

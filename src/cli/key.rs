@@ -209,6 +209,15 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
     let key = with_secret(client, search).await?;
     let own: MultiResponse<LocalGetNodeInfoResponse> = client.get("GetNodeInfo", &[]).await?;
     let node = own.success.values().next().map(|node| &node.connection_parameters);
+    if node.is_none_or(|node| node.k2v_endpoint.is_none()) {
+        eprintln!("note: the node has no `k2v_api.public_endpoint`, so set K2V_ENDPOINT yourself");
+    }
+    if key.expired {
+        eprintln!(
+            "warning: this key has expired: renew it with `troupe key set {} --expires-in 90d`",
+            key.access_key_id
+        );
+    }
     let variables = [
         ("AWS_ACCESS_KEY_ID", Some(&key.access_key_id)),
         ("AWS_SECRET_ACCESS_KEY", key.secret_access_key.as_ref()),

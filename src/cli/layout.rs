@@ -379,6 +379,9 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
             .map(|zones| if zones == ["all"] { BTreeSet::new() } else { zones.into_iter().collect() }),
     };
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
+    if let Some(zone) = changes.leader_zones.iter().flatten().find(|zone| !has_zone(&layout, zone)) {
+        return Err(CliError::NoSuchZone(zone.clone()));
+    }
     let before = layout.parameters.clone().into();
     let staged =
         troupe_control::layout::LayoutParameters::from(layout.staged_parameters.unwrap_or(layout.parameters));
@@ -404,6 +407,13 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
         layout.version.saturating_add(1)
     );
     Ok(Report::new(&layout, text))
+}
+
+/// Whether a current or a staged role is in `zone`.
+fn has_zone(layout: &GetClusterLayoutResponse, zone: &str) -> bool {
+    let is_staged =
+        |change: &NodeRoleChange| matches!(&change.action, NodeRoleAction::Assign(role) if role.zone == zone);
+    layout.roles.iter().any(|role| role.zone == zone) || layout.staged_role_changes.iter().any(is_staged)
 }
 
 /// The parameters in one line.

@@ -50,6 +50,7 @@ fn transactions_go_on_when_the_only_leader_zone_is_lost() {
     let mut cluster = Cluster::start(3);
     let id = cluster.command(2, &["node", "id", "--quiet"]);
     cluster.command(0, &["layout", "assign", &id[..64], "--zone", "near"]);
+    assert!(!cluster.try_command(0, &["layout", "config", "--leader-zones", "near,nowhere"]).is_success());
     cluster.command(0, &["layout", "config", "--leader-zones", "near"]);
     cluster.apply();
     assert!(cluster.command(0, &["layout", "show"]).contains("Transactions are led from near."));
