@@ -30,7 +30,7 @@ SIZES = {
     "partitions": (100, 10),
     "rest": (2, 0.1),
     "span": (1.5, 0.1),
-    "idle": (20, 1),
+    "idle": (30, 1),
     "claimed": (20_000, 100),
     "items": (800_000, 1000),
     "partition-items": (1000, 100),
@@ -106,7 +106,7 @@ class Section:
         return [self.rates("--only read,insert,create,set,range,lone-insert --cluster 3")]
 
     def sites(self):
-        return [table(self.gateway("--no-disk-probe --only sites --others", rounds=2, rest=5), "round trips")]
+        return [table(self.gateway("--no-disk-probe --only sites --others", rounds=2, rest=35), "round trips")]
 
     def transactions(self):
         three = self.gateway("--no-disk-probe --only counter,queue --cluster 3", rounds=2)
