@@ -4,6 +4,8 @@
 //! A key has a fixed number of slots, each one row. When all are taken, a new revocation displaces an old one, whose time stays
 //! in the same row. Credentials up to that time are looked up in the key's *archive*, which is stored like items. If the
 //! displaced revocation is not archived, they are refused. So no order of gossip lifts a revocation.
+//!
+//! A displaced time that lay in the future would refuse new credentials too, so such a revocation keeps its slot.
 
 use super::limits::KEY_REVOCATIONS_MAX;
 use super::names::Alias;
@@ -45,14 +47,19 @@ impl Revocation {
     }
 
     /// Adds it to `slots` and returns its slot. Whatever the slots and the archive refused before, they still refuse.
-    pub fn add_to(mut self, slots: &mut Vec<Revocation>, slots_max: usize) -> usize {
+    /// It takes up to twice `slots_max`, if it would otherwise displace a time after `now_ms`.
+    pub fn add_to(mut self, slots: &mut Vec<Revocation>, slots_max: usize, now_ms: u64) -> usize {
         self.serial = slots.iter().map(|old| old.serial + 1).max().unwrap_or(0);
         let same = slots.iter().position(|old| old.prefix == self.prefix && old.bucket == self.bucket);
         let oldest = || {
-            // Archived ones go first, but keep half of the slots: see `Revocations::may_have_dropped`.
+            // Archived ones go first, but stay for half a round of the slots: see `Revocations::may_have_dropped`.
             let is_archived = slots.iter().filter(|old| old.is_archived).count() > slots_max / 2;
-            let of_kind = (0..slots.len()).filter(|slot| slots[*slot].is_archived == is_archived);
-            of_kind.min_by_key(|slot| if is_archived { slots[*slot].serial } else { slots[*slot].up_to_ms })
+            let has_stayed = |old: &Revocation| self.serial - old.serial > slots_max as u64 / 2;
+            let may_go =
+                |old: &Revocation| old.is_archived == is_archived && (!is_archived || has_stayed(old));
+            let candidates = slots.iter().enumerate().filter(|(_, old)| may_go(old));
+            let (slot, old) = candidates.min_by_key(|(_, old)| (old.up_to_ms, old.serial))?;
+            (old.up_to_ms <= now_ms || slots.len() / 2 >= slots_max).then_some(slot)
         };
         let Some(slot) = same.or_else(|| if slots.len() < slots_max { None } else { oldest() }) else {
             slots.push(self);

@@ -32,7 +32,7 @@ pub async fn write(replicas: &Replicas, key: KeyId, revocation: Revocation) -> O
     let (partition, sort_key) = item_of(key, revocation.prefix())?;
     let (earlier, context) = read_item(replicas, &partition, &sort_key).await.ok()?;
     let mut merged = Vec::new();
-    earlier.into_iter().chain([revocation]).for_each(|one| _ = one.add_to(&mut merged, usize::MAX));
+    earlier.into_iter().chain([revocation]).for_each(|one| _ = one.add_to(&mut merged, usize::MAX, 0));
     let expiry =
         Expiry::at_ms(merged.iter().map(|one| one.up_to_ms).max()? + REVOCATION_ARCHIVE_MS + MARGIN_MS);
     let value = Value::until(encode(&merged).into(), expiry);

@@ -83,7 +83,7 @@ pub(super) fn revoke(
     let mut slots: Vec<Revocation> = state.revocations_of(key).cloned().collect();
     let mut delta = ControlState::default();
     for revocation in revocations {
-        let slot = revocation.add_to(&mut slots, KEY_REVOCATIONS_MAX.into());
+        let slot = revocation.add_to(&mut slots, KEY_REVOCATIONS_MAX.into(), stamp.time_ms);
         let row = (key, u16::try_from(slot).expect("a key has no more slots than 16 bits can number"));
         delta.revocations.insert(row, Latest::after(state.revocations.get(&row), stamp, slots[slot].clone()));
     }
