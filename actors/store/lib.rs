@@ -307,6 +307,11 @@ pub trait Store: Send + Sync + 'static {
         u64::MAX
     }
 
+    /// About how many bytes all outcomes took at the same check.
+    fn outcome_bytes(&self) -> u64 {
+        0
+    }
+
     /// The digests of the store's segments, as of its last commit.
     fn digests(&self) -> &SegmentDigests;
 

@@ -50,6 +50,11 @@ pub trait Tree: Send + Sync + 'static {
         u64::MAX
     }
 
+    /// About how many bytes the rows of outcomes take.
+    fn outcome_bytes(&self) -> u64 {
+        0
+    }
+
     /// Releases reserved space. Call it only when no row waits for the tree.
     fn release_space(&self) {}
 

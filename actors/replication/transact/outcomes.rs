@@ -1,7 +1,8 @@
 //! Bounds the disk space of the outcomes that one node has recorded as a leader, and purges the old ones.
 //!
 //! An outcome counts in three *pools*: those of its bucket, its key and the node. A [`Ledger`] divides each among its accounts.
-//! The count is kept in memory, so it starts again with the node. The free space, which bounds the node's pool, does not.
+//! The count is kept in memory, because a stored outcome does not name its owner. So it starts again with the node. But
+//! the node's pool shrinks with all outcomes in its store, whichever process recorded them.
 
 use super::request::{ItemOperation, RequestOutcome, Transaction, TransactionBody};
 use serde::{Deserialize, Serialize};
@@ -81,13 +82,15 @@ impl Default for OutcomeBudget {
 }
 
 impl OutcomeBudget {
-    /// `None` if the transaction has no id, or there is no room. `free_bytes` is the space of this node's store.
+    /// `None` if the transaction has no id, or there is no room. `free_bytes` is the space of this node's store, and
+    /// `stored_bytes` what outcomes take there.
     pub(super) fn reserve(
         &self,
         owner: Option<Account>,
         transaction: &Transaction,
         quota: Option<Quota>,
         mut free_bytes: u64,
+        stored_bytes: u64,
     ) -> Option<OutcomeReservation> {
         transaction.once?;
         let operations = transaction.operations();
@@ -97,6 +100,7 @@ impl OutcomeBudget {
         if only_deletes && free_bytes / FREE_SPACE_DIVISOR < OUTCOME_BYTES_MIN {
             free_bytes = u64::MAX;
         }
+        let free_bytes = free_bytes.saturating_sub(stored_bytes);
         let (kind, values) = if reads || matches!(transaction.body, TransactionBody::Take(_)) {
             (OutcomeKind::Values, transaction.answer_bytes_max)
         } else {

@@ -275,8 +275,9 @@ pub(super) fn enqueue(
     let of_bucket = router.shards().quota(transaction.partition.bucket);
     let of_bucket = of_bucket.map(|quota| quota.times(transaction.quota_factor()));
     let quota = of_bucket.into_iter().chain(transaction.quota).reduce(Quota::and);
+    let store = router.shards().store();
     let outcome_room =
-        queues.outcomes().reserve(account, transaction, quota, router.shards().store().free_bytes());
+        queues.outcomes().reserve(account, transaction, quota, store.free_bytes(), store.outcome_bytes());
     let may_record = outcome_room.is_some();
     let request =
         QueuedTransaction { transaction: Arc::clone(transaction), candidates: None, quota, may_record };

@@ -42,6 +42,7 @@ pub struct JournalledStore<T, F> {
     tables: ArcSwap<Memtables>,
     digests: SegmentDigests,
     free_bytes: AtomicU64,
+    outcome_bytes: AtomicU64,
     /// Held while the journal is written and synced.
     writer: Mutex<WriteState<F>>,
     /// A copy of the writer's figures, for callers that must not wait for the disk.
@@ -166,6 +167,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         };
         let store = JournalledStore {
             free_bytes: tree.free_bytes().into(),
+            outcome_bytes: tree.outcome_bytes().into(),
             tree,
             durability,
             deleted_run_rows_min: DELETED_RUN_ROWS_MIN,
@@ -278,6 +280,7 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
 
     fn check_free_space(&self) -> Result<(), CommitError> {
         self.free_bytes.store(self.tree.free_bytes(), Ordering::Relaxed);
+        self.outcome_bytes.store(self.tree.outcome_bytes(), Ordering::Relaxed);
         // A reservation allocates disk blocks, so it is skipped while space is plentiful.
         if self.writer().stalled.is_none() && !self.tree.is_low_on_space() {
             return Ok(());
@@ -288,6 +291,10 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
 
     fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)
+    }
+
+    fn outcome_bytes(&self) -> u64 {
+        self.outcome_bytes.load(Ordering::Relaxed)
     }
 
     fn digests(&self) -> &SegmentDigests {

@@ -181,7 +181,7 @@ impl PageUse {
     }
 }
 
-fn pages(table: &DatabaseStat) -> u64 {
+pub(super) fn pages(table: &DatabaseStat) -> u64 {
     (table.branch_pages + table.leaf_pages + table.overflow_pages) as u64
 }
 

@@ -296,6 +296,11 @@ impl Tree for LmdbTree {
         used.map_or(0, |used| (size - map_reserve_bytes(size)).saturating_sub(used))
     }
 
+    fn outcome_bytes(&self) -> u64 {
+        let stat = self.env.read_txn().and_then(|txn| self.tables.of(Keyspace::Outcomes).stat(&txn));
+        stat.map_or(0, |stat| super::data_file::pages(&stat) * u64::from(stat.page_size))
+    }
+
     fn release_space(&self) {
         // Only the holder of the write transaction may set the file's length.
         let Ok(_txn) = self.env.write_txn() else { return };

@@ -129,7 +129,7 @@ pub struct GetBucketInfoResponse {
     /// The keys and overhead of the deleted items.
     #[serde(default)]
     pub tombstone_bytes: u64,
-    /// The bytes of the stored outcomes of requests with an id.
+    /// The bytes of the stored outcomes of requests with an id. Each node counts from its start.
     #[serde(default)]
     pub outcome_bytes: u64,
     /// The CORS rules.

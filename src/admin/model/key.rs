@@ -52,7 +52,7 @@ pub struct GetKeyInfoResponse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
     /// Troupe extension: the bytes of the stored outcomes of its requests with an id, and of its users'. It is present
-    /// under the same conditions.
+    /// under the same conditions. Each node counts from its start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome_bytes: Option<u64>,
     /// Troupe extension: the revocations of its temporary credentials, the newest first. Absent if there are none.

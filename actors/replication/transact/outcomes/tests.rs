@@ -18,6 +18,16 @@ fn user(key: u8, number: u8) -> OutcomeAccount {
     OutcomeAccount { bucket: BUCKET, owner, kind: OutcomeKind::Values }
 }
 
+fn take(kind: TakeKind) -> Transaction {
+    Transaction {
+        partition: Partition::new(BUCKET, PartitionKey::new("p").unwrap()),
+        once: Some(Idempotency { id: TransactionId { time_ms: 1, hash: [1; 16] }, fingerprint: [1; 8] }),
+        body: TransactionBody::Take(TakeQuery { kind, items_max: 1, will_wait: false }),
+        answer_bytes_max: 10 << 20,
+        quota: None,
+    }
+}
+
 /// Records an outcome if there is room for it.
 fn add(pools: &mut Pools, now_ms: u64, account: OutcomeAccount, bytes: u64, limits: OutcomeLimits) -> bool {
     pools.forget_purged(now_ms);
@@ -69,19 +79,29 @@ fn greedy_users_stay_within_their_key_and_their_bucket_and_leave_room_for_others
 
 #[test]
 fn waiting_requests_count_against_the_free_space_and_a_full_store_can_be_emptied() {
-    let take = |kind| Transaction {
-        partition: Partition::new(BUCKET, PartitionKey::new("p").unwrap()),
-        once: Some(Idempotency { id: TransactionId { time_ms: 1, hash: [1; 16] }, fingerprint: [1; 8] }),
-        body: TransactionBody::Take(TakeQuery { kind, items_max: 1, will_wait: false }),
-        answer_bytes_max: 10 << 20,
-        quota: None,
-    };
     let budget = OutcomeBudget::default();
     let lease = take(TakeKind::Lease { lease_ms: 1 });
-    let mut waiting: Vec<_> = (0..20).filter_map(|_| budget.reserve(None, &lease, None, 800 * MIB)).collect();
+    let mut waiting: Vec<_> =
+        (0..20).filter_map(|_| budget.reserve(None, &lease, None, 800 * MIB, 0)).collect();
     assert_eq!((waiting.len(), budget.short_bucket()), (8, Some(BUCKET)));
-    assert!(budget.reserve(None, &take(TakeKind::Delete(KeyRange::all())), None, 0).is_some());
+    assert!(budget.reserve(None, &take(TakeKind::Delete(KeyRange::all())), None, 0, 100 * MIB).is_some());
     budget.record(waiting.remove(0), &lease, &Ok(Vec::new()));
     drop(waiting);
     assert_eq!(budget.bytes(OutcomePool::Bucket(BUCKET)), OUTCOME_PART_BYTES as u64);
+}
+
+#[test]
+fn outcomes_leave_half_of_the_free_space_however_often_the_count_starts_again() {
+    let space = 8000 * MIB;
+    let lease = take(TakeKind::Lease { lease_ms: 1 });
+    let mut stored = 0;
+    for _start in 0..100 {
+        let budget = OutcomeBudget::default();
+        let mut held = Vec::new();
+        while let Some(room) = budget.reserve(None, &lease, None, space - stored, stored) {
+            stored += room.bytes;
+            held.push(room);
+        }
+    }
+    assert!((space / 4..=space / 2).contains(&stored), "{stored}");
 }

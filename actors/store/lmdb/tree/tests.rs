@@ -39,6 +39,22 @@ fn names(store: &NodeStore) -> Vec<String> {
     names
 }
 
+#[test]
+fn a_store_knows_the_bytes_of_its_outcomes_from_its_start() {
+    use crate::outcomes::{Outcomes, TransactionId};
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 1);
+    (0..20).for_each(|name| put(&store, &name.to_string()));
+    let recorded = vec![(TransactionId { time_ms: 1, hash: [1; 16] }, vec![7; 100_000].into())];
+    let added = Outcomes { recorded, ..Outcomes::default() };
+    let write = Write::Outcomes { shard: partition().shard(), added, purged: Vec::new(), grows: true };
+    store.commit(&mut std::iter::once(&write)).unwrap();
+    store.checkpoint().unwrap();
+    drop(store);
+    let store = open(dir.path(), 2);
+    assert!((100_000..130_000).contains(&store.outcome_bytes()), "{}", store.outcome_bytes());
+}
+
 /// Compacts a store, installs the new file up to the step `last`, and opens what a kill at that point leaves.
 fn check(last: Option<InstallStep>) {
     let dir = tempfile::tempdir().unwrap();
