@@ -252,11 +252,11 @@ impl ControlSnapshot {
         self.buckets.get(&id.or_else(|| name.parse().ok())?)
     }
 
-    /// The CORS rules for a request that no key has signed: those of [`ControlSnapshot::resolve_global`], or else of all
+    /// The CORS rules for a request that no key has signed: those of [`ControlSnapshot::resolve_global`], then of all
     /// buckets that have `name` as a local alias. A missing bucket looks like one without rules.
     pub fn cors_rules(&self, name: &str) -> &[CorsRule] {
         let global = self.resolve_global(name).map(|bucket| &bucket.cors_rules);
-        global.or_else(|| self.local_cors_rules.get(name)).map_or(&[], Vec::as_slice)
+        self.local_cors_rules.get(name).or(global).map_or(&[], Vec::as_slice)
     }
 
     pub fn bucket(&self, id: BucketId) -> Option<&Bucket> {
@@ -355,9 +355,13 @@ impl ControlSnapshot {
                 rules.extend_from_slice(&bucket.cors_rules);
             }
         }
-        for rules in self.local_cors_rules.values_mut() {
+        for (name, rules) in &mut self.local_cors_rules {
             rules.sort_unstable();
             rules.dedup();
+            // The first rule that matches answers, so no local alias changes what the global bucket allows.
+            if let Some(global) = self.global_aliases.get(name).and_then(|id| self.buckets.get(id)) {
+                rules.splice(..0, global.cors_rules.iter().cloned());
+            }
         }
     }
 

@@ -108,9 +108,18 @@ fn a_local_alias_has_the_rules_of_all_its_buckets_in_a_preflight_and_of_the_sign
     assert_eq!(origins.map(|origin| opened_to(&ann, origin)), [true, false]);
     assert_eq!(origins.map(|origin| opened_to(&bob, origin)), [false, true]);
 
-    // No key's alias opens another's bucket of that global name.
-    admin.create_bucket(&alias);
-    preflight(&ann, &path, origins[0], "GET", "").expect(403);
+    // A global bucket of that name takes no preflight away, and no key's alias opens its answers or changes its rules.
+    let global = admin.create_bucket(&alias);
+    let key = admin.create_key("stranger", &node.credentials.region);
+    admin.allow(&global, &key, &["read"]);
+    let stranger = node.client().with_key(&key).in_bucket(&alias);
+    let rule = json!({ "AllowedOrigin": [origins[1]], "AllowedMethod": ["GET", "PUT"] });
+    admin.set_cors(&global, &json!([rule]));
+    preflight(&ann, &path, origins[0], "GET", "authorization").expect(200);
+    let answer = preflight(&stranger, &path, origins[1], "GET", "").expect(200);
+    assert_eq!(answer.header("access-control-allow-methods"), Some("GET, PUT"));
+    assert_eq!(origins.map(|origin| opened_to(&ann, origin)), [true, false]);
+    assert_eq!(origins.map(|origin| opened_to(&stranger, origin)), [false, true]);
 }
 
 #[test]
