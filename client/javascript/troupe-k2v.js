@@ -876,13 +876,13 @@ export class Queue {
     const listing = { prefix: '~job/', ...checked('stats', options, ['signal']) }
     const stats = { due: 0, delayed: 0, leased: 0, dead: 0, oldestAge: 0 }
     for await (const key of this.#partition.keys(listing)) {
-      const [, due, isLeased] = JOB_KEY.exec(key) ?? []
+      const { due, isLeased } = parseJobKey(key)
       if (!due) continue
       const age = (this.#caller.now() - due) / 1000
       stats[age >= 0 ? 'due' : isLeased ? 'leased' : 'delayed']++
       stats.oldestAge = Math.max(stats.oldestAge, age)
     }
-    for await (const key of this.#deadLetter?.keys(listing) ?? []) stats.dead += JOB_KEY.test(key)
+    for await (const key of this.#deadLetter?.keys(listing) ?? []) if (parseJobKey(key).due) stats.dead++
     return stats
   }
 
@@ -901,7 +901,14 @@ export class Queue {
   }
 }
 
-const JOB_KEY = /^~job\/(\d{13})\/\w+\/\d+(L?)\//
+const JOB_KEY = /^~job\/([+\d]\d{12})\/\+?0*[\da-fA-F]{1,16}\/\+?(\d+)(L?)\/(.+)/s
+const JOB_NAME_BYTES_MAX = 960
+
+/** Empty for a key that a node does not take for a job. */
+function parseJobKey(key) {
+  const [, due, attempts, isLeased, name] = JOB_KEY.exec(key) ?? []
+  return due && attempts < 2 ** 32 && utf8(name).length <= JOB_NAME_BYTES_MAX ? { due, isLeased } : {}
+}
 
 class Job extends Content {
   #partition

@@ -818,7 +818,12 @@ async fn queue_is_counted(partition: &Partition, bucket: &Bucket) {
     let dead = bucket.partition(format!("{}/dead", partition.key()));
     let queue = Queue::new(partition).lease(HOUR).dead_letter(9, &dead);
     assert_eq!(queue.stats().await.unwrap(), QueueStats::default());
-    partition.set_many([("state", ""), ("~job/none", "")], Expiry::Never).await.unwrap();
+    let no_jobs: Vec<String> = serde_json::from_str(include_str!("../vectors/no-jobs.json")).unwrap();
+    for key in no_jobs.iter().map(String::as_str).chain(["state"]) {
+        for partition in [partition, &dead] {
+            partition.set_many([(key, "")], Expiry::Never).await.unwrap();
+        }
+    }
     partition.transact(&["j"; 7].map(|name| Op::enqueue(name, ""))).await.unwrap();
     let mut jobs = queue.take(HOUR, 4).await.unwrap();
     assert!(jobs[0].extend(HOUR).await.unwrap() && jobs.remove(1).retry(HOUR).await.unwrap());

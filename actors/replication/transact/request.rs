@@ -357,6 +357,9 @@ mod tests {
         assert!(longest.len() <= SORT_KEY_BYTES_MAX);
         assert_eq!((JobKey::parse(&(longest + "n")), JobKey::parse("~job/1/1/1/n")), (None, None));
         assert_eq!(JobKey::parse("~job/0000000000300/1/1/"), None, "no dead letter could have this name");
+        // The clients count by the same rules.
+        let no_jobs = include_str!("../../../tests/vectors/no-jobs.json").split('"').skip(1).step_by(2);
+        assert_eq!(no_jobs.map(JobKey::parse).collect::<Vec<_>>(), [None; 8]);
     }
 
     proptest! {

@@ -750,7 +750,8 @@ const waitingBehaviours = {
     const deadLetter = kv.partition(`${key}/dead`)
     const queue = new Queue(items, { lease: 600, maxAttempts: 9, deadLetter })
     equal(await queue.stats(), { due: 0, delayed: 0, leased: 0, dead: 0, oldestAge: 0 })
-    await items.setMany({ state: '', '~job/none': '' })
+    const noJobs = ['none', '17/1/0/a', ...['é/0/a', '10000000000000000/0/a', '1/4294967296/a', '1/0LL/a', '1/0/', `1/0/${'é'.repeat(481)}`].map((rest) => `1700000000000/${rest}`)]
+    for (const partition of [items, deadLetter]) await partition.setMany({ state: '', ...Object.fromEntries(noJobs.map((rest) => [`~job/${rest}`, ''])) })
     await items.transact(range(7).map(() => ({ sortKey: 'j', enqueue: '' })))
     const [extended, retried] = await queue.take({ limit: 4 })
     equal([await extended.extend(), await retried.retry({ delay: 600 })], [true, true])

@@ -36,6 +36,7 @@ ENDPOINTS = os.environ["K2V_ENDPOINT"].split(",")
 KEY = Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
 NAUGHTY_KEYS: list[str] = json.loads((Path(__file__).parents[3] / "tests/python_js/naughty-keys.json").read_bytes())
 FAULTS: list[dict[str, Any]] = json.loads((Path(__file__).parents[3] / "tests/vectors/faults.json").read_bytes())
+NO_JOBS: list[str] = json.loads((Path(__file__).parents[3] / "tests/vectors/no-jobs.json").read_bytes())
 RACERS = 4
 
 PLAIN = request.build_opener(request.ProxyHandler({}))
@@ -834,7 +835,9 @@ class WaitingBehaviours(Behaviours):
         dead = self.kv[self.key + "/dead"]
         queue = self.make(k2v.Queue, lease=600, max_attempts=9, dead_letter=dead)
         self.assertEqual(queue.stats(), k2v.QueueStats(0, 0, 0, 0, 0))
-        self.items.transact([Op.set("state", ""), Op.set("~job/none", ""), *(Op.enqueue("") for _ in range(7))])
+        for partition in (self.items, dead):
+            partition.transact([Op.set(key, "") for key in ["state", *NO_JOBS]])
+        self.items.transact([Op.enqueue("") for _ in range(7)])
         extended, retried, *_ = queue.take(limit=4)
         self.assertTrue(extended.extend() and retried.retry(600))
         queue.put("", delay=600)

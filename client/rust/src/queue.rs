@@ -206,18 +206,27 @@ async fn count(partition: &Partition) -> Result<QueueStats, Error> {
     let mut stats = QueueStats::default();
     let mut keys = partition.keys(KeyRange::all().prefix("~job/"));
     while let Some(key) = keys.try_next().await? {
-        let [_, due, _, attempts, _] = key.splitn(5, '/').collect::<Vec<_>>()[..] else { continue };
-        let Ok(due) = due.parse().map(Duration::from_millis) else { continue };
+        let Some((due, is_leased)) = parse_job_key(&key) else { continue };
         match Seconds::from(partition.bucket.client.node_time()).duration().checked_sub(due) {
             Some(age) => {
                 stats.due += 1;
                 stats.oldest_age = stats.oldest_age.max(age);
             }
-            None if attempts.ends_with('L') => stats.leased += 1,
+            None if is_leased => stats.leased += 1,
             None => stats.delayed += 1,
         }
     }
     Ok(stats)
+}
+
+/// A job's due time, and whether it is leased. `None` for a key that a node does not take for a job.
+fn parse_job_key(key: &str) -> Option<(Duration, bool)> {
+    const NAME_BYTES_MAX: usize = 960;
+    let [_, due, serial, attempts, name] = key.splitn(5, '/').collect::<Vec<_>>()[..] else { return None };
+    u64::from_str_radix(serial, 16).ok()?;
+    attempts.strip_suffix('L').unwrap_or(attempts).parse::<u32>().ok()?;
+    let is_job = due.len() == 13 && (1..=NAME_BYTES_MAX).contains(&name.len());
+    is_job.then_some((Duration::from_millis(due.parse().ok()?), attempts.ends_with('L')))
 }
 
 /// A leased job. Its calls return false if the lease has ended and another worker has taken the job.

@@ -22,7 +22,8 @@ from ._items import Value
 from ._partition import BasePartition, delete, key_pager, take_until, transact
 from ._transaction import Op, _op
 
-JOB_KEY = re.compile(r"~job/(\d{13})/\w+/\d+(L?)/")
+JOB_KEY = re.compile(r"~job/([+0-9][0-9]{12})/\+?0*[0-9a-fA-F]{1,16}/\+?([0-9]+)(L?)/(.+)", re.DOTALL)
+JOB_NAME_BYTES_MAX = 960
 
 
 @dataclass(frozen=True)
@@ -236,7 +237,10 @@ def _count(partition: BasePartition) -> Steps[tuple[Counter[str], float]]:
     pager, counts, oldest_age = key_pager(partition, {"prefix": "~job/"}), Counter[str](), 0.0
     while page := (yield from pager.next_page()):
         for job in filter(None, map(JOB_KEY.match, page)):
-            age = partition._caller.node_time() - int(job[1]) / 1000
-            counts["due" if age >= 0 else "leased" if job[2] else "delayed"] += 1
+            due, attempts, is_leased, name = job.groups()
+            if int(attempts) >= 2**32 or len(name.encode()) > JOB_NAME_BYTES_MAX:
+                continue
+            age = partition._caller.node_time() - int(due) / 1000
+            counts["due" if age >= 0 else "leased" if is_leased else "delayed"] += 1
             oldest_age = max(oldest_age, age)
     return counts, oldest_age
