@@ -39,7 +39,7 @@ impl Report {
     /// A response whose text form is JSON too.
     pub(super) fn json(answer: &impl Serialize) -> Report {
         let report = Report::new(answer, "");
-        Report { text: format!("{:#}", report.answer), ..report }
+        Report { text: harmless_json(&report.answer), ..report }
     }
 
     /// Sets the short form for scripts: the id or the secret.
@@ -62,7 +62,7 @@ impl Report {
         let text = match (is_quiet, format) {
             (true, _) => self.short.unwrap_or_default(),
             (false, Format::Table) => self.text,
-            (false, Format::Json) => format!("{:#}", self.answer),
+            (false, Format::Json) => harmless_json(&self.answer),
         };
         if !text.is_empty() {
             print(&text)?;
@@ -97,10 +97,18 @@ pub(super) fn fields(rows: &[(&str, String)]) -> String {
 
 /// Escapes what would command a terminal or reverse the text, because other callers chose much of what tables show.
 fn harmless(cell: &str) -> String {
-    let is_command = |c: char| {
-        (c.is_control() && c != '\n') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
     cell.chars().map(|c| if is_command(c) { c.escape_default().to_string() } else { c.to_string() }).collect()
+}
+
+/// The same for JSON, which has such characters only within strings.
+fn harmless_json(value: &Value) -> String {
+    let escaped = |c: char| if is_command(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    format!("{value:#}").chars().map(escaped).collect()
+}
+
+fn is_command(c: char) -> bool {
+    (c.is_control() && c != '\n')
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn plain() -> Table {
@@ -147,6 +155,14 @@ mod tests {
         for text in [table(&["Name"], [vec![cell.clone()]]), fields(&[("Name", cell)])] {
             assert!(text.ends_with(r"é\u{1b}[2J\r\u{9b}\u{202e}"), "{text}");
         }
+    }
+
+    #[test]
+    fn no_json_commands_the_terminal() {
+        let value = json!(["é\\\u{9b}\u{202e}\n"]);
+        let text = Report::json(&value).text;
+        assert!(text.contains(r"é\\\u009b\u202e\n"), "{text}");
+        assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), value);
     }
 
     #[test]

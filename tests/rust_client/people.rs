@@ -166,6 +166,17 @@ fn no_key_looks_like_another_one_in_a_table() {
 }
 
 #[test]
+fn no_json_commands_the_terminal() {
+    let program = Program::shared("json-controls");
+    let key = "é\\\u{9b}2J\u{202e}\u{7f}";
+    program.ok_args(&["put", "pk", key, "x"]);
+    for command in ["ls pk -o json", "ls pk -o jsonl", "export", "take pk --limit 2"] {
+        let json = program.ok(command).text();
+        assert!(json.contains(r#""é\\\u009b2J\u202e\u007f""#), "{command}: {json}");
+    }
+}
+
+#[test]
 fn a_conflict_is_resolved_by_number_by_value_by_program_or_by_deletion() {
     let program = Program::shared("resolve");
     let plant = |sk: &str| {

@@ -53,7 +53,7 @@ impl Terminal {
     pub(crate) fn failure(self, failure: &Failure) {
         if self.is_json {
             if let Ok(json) = serde_json::to_string(&failure.to_json()) {
-                self.print_line(&json);
+                self.print_line(&text::printable_json(&json));
             }
             return;
         }

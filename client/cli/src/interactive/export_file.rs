@@ -99,9 +99,9 @@ impl ExportFile {
     }
 
     pub(super) fn line(&mut self, line: &Line) -> Result<(), Failure> {
-        serde_json::to_writer(&mut self.lines, line)
+        serde_json::to_string(line)
             .map_err(io::Error::from)
-            .and_then(|()| self.lines.write_all(b"\n"))
+            .and_then(|json| writeln!(self.lines, "{}", crate::output::text::printable_json(&json)))
             .map_err(Failure::io(format!("write {}", self.partial.display())))
     }
 

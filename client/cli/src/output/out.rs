@@ -1,6 +1,6 @@
 //! The standard output, and its formats.
 
-use super::text::wrap;
+use super::text::{printable_json, wrap};
 use crate::failure::Failure;
 use clap::ValueEnum;
 use serde::Serialize;
@@ -93,7 +93,8 @@ impl Out {
 
     /// One JSON value, without a line end.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
-        serde_json::to_writer(&mut self.writer, value).map_err(|error| Failure::output(error.into()))
+        let text = serde_json::to_string(value).map_err(|error| Failure::output(error.into()))?;
+        self.text(&printable_json(&text))
     }
 
     /// One JSON value on a line of its own.
@@ -106,14 +107,13 @@ impl Out {
     pub(crate) fn json_indented(&mut self, value: &impl Serialize, spaces: usize) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(value).map_err(|error| Failure::output(error.into()))?;
         // Within strings, line feeds are escaped.
-        self.text(&text.replace('\n', &format!("\n{}", " ".repeat(spaces))))
+        self.text(&printable_json(&text).replace('\n', &format!("\n{}", " ".repeat(spaces))))
     }
 
     /// One JSON value, indented if a person reads it.
     pub(crate) fn json_document(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         if self.is_terminal {
-            serde_json::to_writer_pretty(&mut self.writer, value)
-                .map_err(|error| Failure::output(error.into()))?;
+            self.json_indented(value, 0)?;
             return self.text("\n");
         }
         self.json_line(value)

@@ -3,6 +3,7 @@
 use anstyle::{AnsiColor, Style};
 use k2v_client::Value;
 use std::borrow::Cow;
+use std::fmt::Write;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// Escapes every control character. Keys and values are untrusted: printed raw, they could move the cursor, hide lines
@@ -19,11 +20,25 @@ pub(crate) fn printable(text: &str) -> String {
     out
 }
 
+/// The same JSON, with escapes for the control characters that its strings may hold raw.
+pub(crate) fn printable_json(json: &str) -> String {
+    let mut out = String::with_capacity(json.len());
+    for character in json.chars() {
+        if character <= '~' || is_harmless(character) {
+            out.push(character);
+        } else {
+            // A string takes every write.
+            let _ = write!(out, "\\u{:04x}", u32::from(character));
+        }
+    }
+    out
+}
+
 /// Whether a terminal only prints the character. Unicode's directional overrides are not control characters, but they
 /// reorder the displayed text.
 fn is_harmless(character: char) -> bool {
     !character.is_control()
-        && !matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        && !matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Formats a key for a table or a message: unchanged if it is unambiguous, otherwise quoted and escaped. No two keys
