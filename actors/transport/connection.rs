@@ -13,9 +13,7 @@
 use super::frame::{self, Frame, FrameError, Head};
 use super::hello::Goodbye;
 use super::outbox::{Encoded, OutgoingMessage, Pending};
-use super::{
-    Environment, Link, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome,
-};
+use super::{Link, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use troupe_base::format::{FormatVersion, SUPPORTED};
@@ -23,8 +21,7 @@ use troupe_base::ids::ClusterId;
 use troupe_base::limits::{
     LINK_ANSWER_BYTES_MAX, LINK_BACKLOG_MS, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LINK_SERVED_BYTES_MAX,
     LINK_SERVED_MAX, LINK_SUSPECT_MS, LINK_TICK_MS, MESSAGE_BYTES_MAX, MESSAGE_HEAD_BYTES_MAX,
-    PEER_ENVIRONMENTS_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
-    PING_INTERVAL_RESTING_MS, PING_LEAD_MS,
+    PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS, PING_INTERVAL_RESTING_MS, PING_LEAD_MS,
 };
 use troupe_base::request_context::RequestOrigin;
 
@@ -50,11 +47,10 @@ pub enum Effect<A> {
     },
     /// Send this back.
     Reply(OutgoingMessage<A>),
-    /// Answer the ping with the same number, compare cluster ids, and record the peer's stores.
+    /// Answer the ping with the same number, compare cluster ids, and record the peer's condition.
     Pinged {
         sent_us: u64,
         cluster: Option<ClusterId>,
-        environments: Vec<Environment>,
         condition: NodeCondition,
     },
     /// The ping with this number was answered, and the round trip measured. Record the peer's count of `pings`.
@@ -246,10 +242,9 @@ impl<A> LinkProtocol<A> {
                 Ok(Subsystem::from_number(subsystem)
                     .map(|subsystem| Effect::Tell { subsystem, body: body() }))
             }
-            Head::Ping { sent_us, cluster, mut environments, mut condition } => {
-                environments.truncate(PEER_ENVIRONMENTS_MAX);
+            Head::Ping { sent_us, cluster, mut condition } => {
                 condition.truncate();
-                Ok(Some(Effect::Pinged { sent_us, cluster, environments, condition }))
+                Ok(Some(Effect::Pinged { sent_us, cluster, condition }))
             }
             Head::Pong { sent_us, pings } => {
                 let sent = self.opened + Duration::from_micros(sent_us.min(self.micros(now)));

@@ -9,7 +9,7 @@
 //! ```
 
 use super::hello::{Goodbye, Hello};
-use super::{Environment, NodeCondition, Refusal};
+use super::{NodeCondition, Refusal};
 use serde::{Deserialize, Serialize};
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::ClusterId;
@@ -45,11 +45,10 @@ pub enum Head {
     Tell {
         subsystem: u8,
     },
-    /// Requests a pong with the same number, and reports the sender's stores and condition. One ping of a link names the cluster.
+    /// Requests a pong with the same number, and reports the sender's condition. One ping of a link names the cluster.
     Ping {
         sent_us: u64,
         cluster: Option<ClusterId>,
-        environments: Vec<Environment>,
         condition: NodeCondition,
     },
     /// Answers a ping. The sender's process has now answered `pings` of the receiver's pings, on all links together.

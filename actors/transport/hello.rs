@@ -10,14 +10,14 @@
 //! `rpc_secret`. It is valid for one session and one side, so it can be neither replayed nor reflected. During a
 //! rotation a node proves both of its secrets, and two nodes link if they have one in common.
 
-use super::{Duplicate, Environment, Link, PingCount};
+use super::{Duplicate, Link, PingCount};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use std::fmt;
 use troupe_base::format::{FormatRange, FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::limits::{PEER_ADDR_BYTES_MAX, PEER_ENVIRONMENTS_MAX};
+use troupe_base::limits::PEER_ADDR_BYTES_MAX;
 
 /// The version of the frames of a handshake. It never changes, so that any two programs can tell why they do not link.
 pub(crate) const HANDSHAKE_VERSION: u8 = FormatVersion::FIRST.0;
@@ -41,7 +41,6 @@ pub struct Hello {
     pub(crate) link: Link,
     /// Its advertised address as `host:port`, if one is configured.
     pub(crate) public_addr: Option<String>,
-    pub(crate) environments: Vec<Environment>,
     /// Set if the receiver is rejected because an older process with its key is running. The receiver must exit.
     pub(crate) duplicate: Option<Box<Duplicate>>,
     /// The same proof under `rpc_secret_previous`, while the secret is rotated.
@@ -154,9 +153,7 @@ impl HelloCheck<'_> {
         if !self.secret.is_proven(side, &self.session, hello) {
             return Err(Goodbye::WrongSecret);
         }
-        let is_malformed = hello.environments.len() > PEER_ENVIRONMENTS_MAX
-            || hello.public_addr.as_ref().is_some_and(|addr| addr.len() > PEER_ADDR_BYTES_MAX);
-        if is_malformed {
+        if hello.public_addr.as_ref().is_some_and(|addr| addr.len() > PEER_ADDR_BYTES_MAX) {
             return Err(Goodbye::Malformed);
         }
         if peer == self.own && hello.run == self.run {

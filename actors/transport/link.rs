@@ -73,8 +73,6 @@ pub struct LinkState {
     pub boot: u64,
     /// The format versions that the peer's program supports. `None` before the first contact.
     pub program: Option<FormatRange>,
-    /// The peer's stores as of its latest hello or ping: at most a few seconds old while the link is up.
-    pub environments: Vec<Environment>,
     /// The health that the peer reported in its latest ping.
     pub condition: NodeCondition,
 }

@@ -23,8 +23,8 @@ pub use hub::Traffic;
 
 use super::outbox::OutgoingMessage;
 use super::{
-    AddrSource, DiskState, Duplicate, Environment, Goodbye, KnownAddr, Link, LinkState, LinkTimeouts,
-    NotSent, OnOutcome, PingCount, RpcSecret, Services, Subsystem, Transport,
+    AddrSource, DiskState, Duplicate, Goodbye, KnownAddr, Link, LinkState, LinkTimeouts, NotSent, OnOutcome,
+    PingCount, RpcSecret, Services, Subsystem, Transport,
 };
 use bytes::Bytes;
 use handshake::Handshake;
@@ -59,8 +59,6 @@ pub struct TcpOptions {
     /// The advertised address as `host:port`, if one is configured.
     pub public_addr: Option<String>,
     pub timeouts: LinkTimeouts,
-    /// Returns the current state of the node's stores. Called for every ping.
-    pub environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
     /// Returns the current state of the node's disk. Called for every ping.
     pub disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
     /// The peers to dial. If an address has an id, no other node is accepted there.

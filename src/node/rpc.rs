@@ -62,7 +62,6 @@ impl Rpc {
         let (peers_file, saved_peers) = PeersFile::open(&config.metadata_dir)?;
         let boot = peers_file.boot;
         let environments = Arc::new(ArcSwap::from_pointee(commit_positions(store)));
-        let published = Arc::clone(&environments);
         let options = TcpOptions {
             node: identity.node,
             key: identity.key,
@@ -72,7 +71,6 @@ impl Rpc {
             run: rand::rng().next_u64(),
             public_addr: public_addr.clone(),
             timeouts: config.rpc.timeouts,
-            environments: Arc::new(move || published.load().to_vec()),
             disk: Arc::new(move || disk.state()),
             peers: config.rpc.bootstrap_peers.clone(),
             remembered: saved_peers.addrs,
@@ -102,7 +100,7 @@ impl Rpc {
         self.peers_file.boot
     }
 
-    /// The recent commits of the store, as the links report them.
+    /// The recent commits of the store.
     pub(super) fn positions(&self) -> CommitPositions {
         let environments = Arc::clone(&self.environments);
         Arc::new(move || environments.load().to_vec())
@@ -263,7 +261,7 @@ fn commit_positions(store: &NodeStore) -> Vec<Environment> {
     vec![Environment { id: store.environment_number(), sequence: store.last_commit().sequence }]
 }
 
-/// Publishes the store's latest commit for the links.
+/// Publishes the store's latest commit for [`Rpc::positions`].
 async fn keep_reading_positions(store: Arc<NodeStore>, environments: Arc<ArcSwap<Vec<Environment>>>) {
     let mut interval = tokio::time::interval(CHECK_INTERVAL);
     loop {

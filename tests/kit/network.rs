@@ -15,7 +15,7 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::MESSAGE_BYTES_MAX;
 use troupe_base::request_context::RequestOrigin;
 use troupe_transport::{
-    Environment, Link, LinkState, NotSent, OnOutcome, Refusal, RequestError, Services, Subsystem, Transport,
+    Link, LinkState, NotSent, OnOutcome, Refusal, RequestError, Services, Subsystem, Transport,
     UnknownOutcome,
 };
 
@@ -56,7 +56,6 @@ pub struct MemoryTraffic {
 struct MemoryEndpoint {
     services: Services,
     boot: u64,
-    environments: Vec<Environment>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -91,7 +90,7 @@ impl MemoryNetwork {
     pub fn start(&self, id: NodeId, boot: u64, services: Services) {
         self.stop(id);
         let mut inner = self.lock();
-        inner.nodes.insert(id, MemoryEndpoint { services, boot, environments: Vec::new() });
+        inner.nodes.insert(id, MemoryEndpoint { services, boot });
         let up = inner.linked_with(id);
         drop(inner);
         up.iter().for_each(|end| end.services.link(end.peer, true));
@@ -109,13 +108,6 @@ impl MemoryNetwork {
         // The stopped node gets no more link events.
         down.iter().filter(|end| end.at != id).for_each(|end| end.services.link(end.peer, false));
         drop(stopped);
-    }
-
-    /// Sets the stores that node `id` reports to its peers.
-    pub fn set_environments(&self, id: NodeId, environments: Vec<Environment>) {
-        if let Some(node) = self.lock().nodes.get_mut(&id) {
-            node.environments = environments;
-        }
     }
 
     /// Loses everything that `from` sends to `to` from now on; the link stays up.
@@ -352,7 +344,6 @@ impl Transport for MemoryNode {
                 answer_p95_us: measured_us.is_none().then_some(1),
                 is_backlogged: inner.is_backlogged,
                 boot: node.boot,
-                environments: node.environments.clone(),
                 ..LinkState::default()
             };
             (*id, state)

@@ -17,7 +17,6 @@ fn hello() -> Box<Hello> {
         uptime_us: 7,
         link: Link::Bulk,
         public_addr: Some("a:1".to_owned()),
-        environments: vec![Environment { id: 300, sequence: 2 }],
         duplicate: None,
         previous_proof: None,
         ping_counts: vec![PingCount { run: 3, pings: 4 }],
@@ -37,11 +36,7 @@ fn check(head: Head, body: &[u8], expected: &str) {
 #[test]
 fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     let proof = "07".repeat(32);
-    check(
-        Head::Hello(hello()),
-        b"",
-        &format!("0000003901000101{proof}00050907010103613a3101ac020200000101010304"),
-    );
+    check(Head::Hello(hello()), b"", &format!("0000003501000101{proof}00050907010103613a3100000101010304"));
     check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
     let mismatch =
         crate::hello::agree(Some(FormatVersion(2)), hello().program, hello().program.next()).unwrap_err();
@@ -54,8 +49,8 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     check(Head::Refused { id: 1, refusal: Refusal::Busy }, b"", "0000000401040100");
     check(Head::Tell { subsystem: 2 }, b"hi", "000000050105026869");
     let condition = NodeCondition::default();
-    let ping = Head::Ping { sent_us: 9, cluster: None, environments: Vec::new(), condition };
-    check(ping, b"", "0000000701060900000000");
+    let ping = Head::Ping { sent_us: 9, cluster: None, condition };
+    check(ping, b"", "00000006010609000000");
     check(Head::Pong { sent_us: 9, pings: 2 }, b"", "0000000401070902");
     check(Head::Piece { is_last: true }, b"hi", "000000050108016869");
     check(Head::NotUnderstood { kind: 200 }, b"", "000000030109c8");

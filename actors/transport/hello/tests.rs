@@ -21,7 +21,6 @@ fn hello() -> Hello {
         uptime_us: 7,
         link: Link::Request,
         public_addr: None,
-        environments: Vec::new(),
         duplicate: None,
         previous_proof: None,
         ping_counts: Vec::new(),
@@ -78,9 +77,6 @@ fn nodes_link_if_they_have_one_secret_in_common() {
 
 #[test]
 fn a_hello_beyond_the_limits_is_rejected() {
-    let environment = Environment { id: 1, sequence: 1 };
-    check(|hello| hello.environments = vec![environment; PEER_ENVIRONMENTS_MAX], Ok(VERSION));
-    check(|hello| hello.environments = vec![environment; PEER_ENVIRONMENTS_MAX + 1], Err(Goodbye::Malformed));
     check(|hello| hello.public_addr = Some("x".repeat(PEER_ADDR_BYTES_MAX + 1)), Err(Goodbye::Malformed));
 }
 

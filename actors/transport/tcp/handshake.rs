@@ -288,9 +288,8 @@ impl TlsSession {
 
     /// Pings the peer, and returns once it has proven that its process is running.
     async fn probe_peer(&mut self) -> Result<(), HandshakeError> {
-        let environments = Vec::new();
         let condition = NodeCondition::default();
-        self.send(&Head::Ping { sent_us: 0, cluster: None, environments, condition }).await?;
+        self.send(&Head::Ping { sent_us: 0, cluster: None, condition }).await?;
         match self.receive().await? {
             Head::Pong { .. } => Ok(()),
             _ => Err(HandshakeError::NoNode),

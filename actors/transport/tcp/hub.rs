@@ -6,8 +6,8 @@ use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck};
 use crate::ping_counts::PingCounts;
 use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::{
-    AddrSource, DiskState, Duplicate, Environment, Link, LinkState, LinkTimeouts, NodeCondition, NotSent,
-    RpcSecret, Services,
+    AddrSource, DiskState, Duplicate, Link, LinkState, LinkTimeouts, NodeCondition, NotSent, RpcSecret,
+    Services,
 };
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -34,7 +34,6 @@ pub(super) struct Hub {
     timeouts: LinkTimeouts,
     /// The last moment at which a link was working off a backlog.
     backlog: Mutex<Option<Instant>>,
-    environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
     disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
     /// The duplicate nodes that this node saw, with the time of the last sighting.
     duplicates: Mutex<BTreeMap<NodeId, (Duplicate, Instant)>>,
@@ -83,7 +82,6 @@ impl Hub {
             started: now,
             timeouts: options.timeouts,
             backlog: Mutex::default(),
-            environments: options.environments,
             disk: options.disk,
             duplicates: Mutex::default(),
             superseded: watch::Sender::new(None),
@@ -150,10 +148,6 @@ impl Hub {
 
     pub(super) fn raise_format(&self, version: FormatVersion) {
         self.format.fetch_max(version.0, Ordering::AcqRel);
-    }
-
-    pub(super) fn environments(&self) -> Vec<Environment> {
-        (self.environments)()
     }
 
     /// The health that this node reports to its peers.
@@ -291,7 +285,6 @@ impl Hub {
             uptime_us: u64::try_from(self.uptime().as_micros()).unwrap_or(u64::MAX),
             link,
             public_addr: self.public_addr.clone(),
-            environments: self.environments(),
             duplicate: None,
             previous_proof: self.secret.prove_previous(side, session),
             ping_counts: self.ping_counts().of(peer),
@@ -335,7 +328,6 @@ impl Hub {
         roster.note(peer, |state| {
             state.boot = hello.boot;
             state.program = Some(hello.program);
-            state.environments.clone_from(&hello.environments);
         });
         if let Some(addr) = &hello.public_addr {
             roster.advertised(clock::monotonic_now(), peer, addr);

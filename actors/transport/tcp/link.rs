@@ -173,9 +173,8 @@ impl LinkTask {
         // The side that joins a cluster last names it to a peer that has one.
         let cluster = self.hub.cluster().filter(|_| !self.has_named_cluster);
         self.has_named_cluster |= cluster.is_some();
-        let environments = self.hub.environments();
         let condition = self.hub.condition();
-        self.send(OutgoingMessage::Link(Head::Ping { sent_us, cluster, environments, condition }));
+        self.send(OutgoingMessage::Link(Head::Ping { sent_us, cluster, condition }));
     }
 
     fn run_timers(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
@@ -304,7 +303,7 @@ impl LinkTask {
             Effect::Tell { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
             Effect::Ended { recipient, outcome } => recipient(outcome),
             Effect::Reply(message) => self.send(message),
-            Effect::Pinged { sent_us, cluster, environments, condition } => {
+            Effect::Pinged { sent_us, cluster, condition } => {
                 if let (Some(own), Some(other)) = (self.hub.cluster(), cluster)
                     && own != other
                 {
@@ -315,10 +314,7 @@ impl LinkTask {
                 if let Some(own_us) = self.connection()?.ping_with_pong(clock::monotonic_now()) {
                     self.ping(own_us);
                 }
-                self.hub.roster().note(self.peer, |state| {
-                    state.environments = environments;
-                    state.condition = condition;
-                });
+                self.hub.roster().note(self.peer, |state| state.condition = condition);
                 self.hub.publish_soon();
             }
             Effect::Measured { sent_us, pings } => {

@@ -66,7 +66,6 @@ impl NodeUnderTest {
             run: 1,
             public_addr: None,
             timeouts: LinkTimeouts::default(),
-            environments: Arc::new(Vec::new),
             disk: Arc::new(DiskState::default),
             peers: Vec::new(),
             remembered: Vec::new(),
@@ -130,7 +129,6 @@ impl RawPeer {
             uptime_us: 0,
             link: Link::Request,
             public_addr: None,
-            environments: Vec::new(),
             duplicate: None,
             previous_proof: None,
             ping_counts: Vec::new(),
@@ -378,7 +376,7 @@ async fn a_node_that_is_behind_its_own_pongs_serves_nothing_and_ends_its_links()
     let mut bystander = RawPeer::linked(&target, 3).await;
     let mut peer = RawPeer::linked(&target, 2).await;
     let condition = crate::NodeCondition::default();
-    peer.send(&[(Head::Ping { sent_us: 7, cluster: None, environments: Vec::new(), condition }, b"")]).await;
+    peer.send(&[(Head::Ping { sent_us: 7, cluster: None, condition }, b"")]).await;
     peer.receive_until(|head| *head == Head::Pong { sent_us: 7, pings: 1 }).await;
     let hello = |peer: &RawPeer, pings| {
         Head::Hello(Box::new(Hello { ping_counts: vec![PingCount { run: 1, pings }], ..peer.hello() }))

@@ -1,7 +1,7 @@
 //! What every transport promises.
 
 use crate::echo::Call;
-use crate::world::{InMemory, OverTcp, TIMEOUT, World, stores_of};
+use crate::world::{InMemory, OverTcp, TIMEOUT, World};
 use bytes::Bytes;
 use std::time::Duration;
 use troupe_base::clock::monotonic_now;
@@ -48,11 +48,11 @@ async fn a_request_is_answered_over_either_link_and_both_ways(mut world: impl Wo
         assert_eq!(answer, Ok(body.clone()));
         while a.next_message().await != Call::Request(b.id, body.clone()) {}
     }
-    for (node, peer, number, boot) in [(&a, b.id, 2, 6), (&b, a.id, 1, 5)] {
+    for (node, peer, boot) in [(&a, b.id, 6), (&b, a.id, 5)] {
         let links = node.peers.links();
         let state = &links[&peer];
         assert!(state.is_up && state.addr.is_some(), "{state:?}");
-        assert_eq!((state.boot, &state.environments), (boot, &stores_of(number)));
+        assert_eq!(state.boot, boot);
         assert_eq!(links.len(), 1);
     }
 }

@@ -12,8 +12,8 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_transport::tcp::{Tcp, TcpOptions};
 use troupe_transport::{
-    DiskState, Environment, KnownAddr, Link, LinkTimeouts, PeerAddr, Peers, RequestError, RpcSecret,
-    Services, Subsystem, Transport,
+    DiskState, KnownAddr, Link, LinkTimeouts, PeerAddr, Peers, RequestError, RpcSecret, Services, Subsystem,
+    Transport,
 };
 
 /// A timeout that no expected event reaches.
@@ -78,18 +78,12 @@ impl World for InMemory {
         let (echo, calls) = Echo::new();
         let peers = self.0.node(id);
         self.0.start(id, boot, Services::default().with(Subsystem::Merge, echo.clone()));
-        self.0.set_environments(id, stores_of(number));
         Node { id, peers, echo, calls }
     }
 
     async fn stop(&mut self, node: &Node) {
         self.0.stop(node.id);
     }
-}
-
-/// The stores that node `number` reports.
-pub(crate) fn stores_of(number: u8) -> Vec<Environment> {
-    vec![Environment { id: number.into(), sequence: 7 }]
 }
 
 /// The configuration of a test node.
@@ -156,7 +150,6 @@ impl TcpNode {
             run: config.run,
             public_addr: config.advertises_addr.then(|| addr.clone()),
             timeouts: config.timeouts,
-            environments: Arc::new(move || stores_of(number)),
             disk: Arc::new(DiskState::default),
             peers: config.peers,
             remembered: config.remembered,
