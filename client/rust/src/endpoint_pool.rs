@@ -145,7 +145,8 @@ impl Endpoint {
         if authority.as_str().contains('@') || uri.path() != "/" || uri.query().is_some() {
             return Err(InvalidArgument::EndpointPath);
         }
-        if authority.host().is_empty() {
+        let has_port = authority.as_str().trim_end_matches(':') != authority.host();
+        if authority.host().is_empty() || (has_port && authority.port_u16().is_none()) {
             return Err(InvalidArgument::Endpoint);
         }
         let implied_port = if is_tls { 443 } else { 80 };
@@ -320,7 +321,15 @@ mod tests {
 
     #[test]
     fn invalid_endpoints_are_refused() {
-        for text in ["localhost:3902", "localhost", "ftp://localhost", "", "http://"] {
+        for text in [
+            "localhost:3902",
+            "localhost",
+            "ftp://localhost",
+            "",
+            "http://",
+            "http://h:65536",
+            "http://[::1]:x",
+        ] {
             check_refused(text, "not a URL of the form");
         }
         for text in ["http://h/path", "http://h/?query", "http://user:pw@h"] {

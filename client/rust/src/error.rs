@@ -478,7 +478,7 @@ pub enum InvalidArgument {
         "the endpoint is not a URL of the form `http://host:port` or `https://host:port`, nor several with commas between them"
     )]
     EndpointSyntax(#[source] http::uri::InvalidUri),
-    /// The endpoint has no scheme, another one than `http` and `https`, or no host.
+    /// The endpoint has no scheme, another one than `http` and `https`, no host, or an invalid port.
     #[error(
         "the endpoint is not a URL of the form `http://host:port` or `https://host:port`, nor several with commas between them"
     )]

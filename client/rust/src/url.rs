@@ -1,5 +1,6 @@
 //! The connection URL. `tests/vectors/urls.json` has the examples that all clients share.
 
+use crate::endpoint_pool::Endpoint;
 use crate::error::InvalidArgument;
 use crate::setting::cleaned;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -56,7 +57,8 @@ impl ConnectionUrl {
         let (key, hosts) = rest.split_once('@')?;
         let (key_id, secret) = key.split_once(':')?;
         let is_host = |host: &str| {
-            !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "_.:[]-".contains(c))
+            host.chars().all(|c| c.is_ascii_alphanumeric() || "_.:[]-".contains(c))
+                && Endpoint::parse(&format!("{scheme}://{host}")).is_ok()
         };
         let endpoints = hosts.split(',').map(|host| is_host(host).then(|| format!("{scheme}://{host}")));
         let mut url = Self {

@@ -14,7 +14,7 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Answer, Call, Caller, Safety
+from ._calls import Answer, Call, Caller, Endpoint, Safety
 from ._effects import Steps, Stream
 from ._errors import InvalidRequest, K2VError
 from ._items import Change, Item, PartitionInfo, Version, Write
@@ -222,12 +222,14 @@ def _parse_url(url: str) -> tuple[str, str, Credentials, str]:
     def decode(part: str) -> str:
         return unquote_to_bytes(part).decode()
 
-    with suppress(ValueError):
+    with suppress(ValueError, InvalidRequest):
         if match := URL.fullmatch(url.strip()):
             tls, key_id, secret, hosts, bucket, query = match.groups("")
             options = {name: decode(value) for name, value in (pair.split("=", 1) for pair in query.split("&") if pair)}
             if options.keys() <= {"region", "session_token"} and all(options.values()):
                 key = Credentials(decode(key_id), decode(secret), options.get("session_token"))
+                for host in hosts.split(","):
+                    Endpoint(f"http://{host}", None)
                 endpoints = ",".join(f"http{tls}://{host}" for host in hosts.split(","))
                 return decode(bucket), endpoints, key, options.get("region", "garage")
     raise InvalidRequest(
