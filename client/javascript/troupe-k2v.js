@@ -18,6 +18,8 @@ const ATTEMPT_TIME = { share: 1 / 4, shortest: 1_000 }
 const REQUEST_WAIT_MAX = 20_000
 /** If a node's `Date` differs by more from this machine's time, the node's time is used. */
 const CLOCK_SKEW_MAX = 30_000
+/** How long a lock's or a queue's `wait` may be exceeded. Then `OutcomeUnknown` is thrown. */
+const WAIT_GRACE = 10_000
 /** The lease of a lock or a job unless it is told. */
 const LEASE_SECONDS = 30
 /** Attempts of a call without a request id, or of a client that has never reached a node. The last error is thrown. */
@@ -663,7 +665,7 @@ export class Lock {
     checkCount('acquire', arguments, 1)
     const { wait = Infinity, signal } = checked('acquire', options, ['wait', 'signal'])
     const until = after(wait)
-    return outlast({ until, signal, report: this.#report }, () => this.#claim(wait, until, signal))
+    return outlast({ until, signal, report: this.#report }, (signal) => this.#claim(wait, until, signal))
   }
 
   async #claim(wait, until, signal) {
@@ -844,7 +846,7 @@ export class Queue {
     const { wait = 0, limit, signal } = checked('take', options, ['wait', 'limit', 'signal'])
     const until = after(wait)
     const query = { lease: this.#lease, limit: this.#maxAttempts === 1 ? 1 : limit }
-    return outlast({ until, signal, report: this.#report }, () => this.#takeLive(query, until, signal))
+    return outlast({ until, signal, report: this.#report }, (signal) => this.#takeLive(query, until, signal))
   }
 
   async *jobs(options) {
@@ -1016,15 +1018,27 @@ const termination = {
 
 /** Repeats `attempt` after each error that may pass before `until`, a time of `performance.now`. */
 async function outlast({ until, signal, report }, attempt) {
-  for (let failures = 1; ; failures++) {
-    try {
-      return await attempt()
-    } catch (error) {
-      if (!mayPass(error) || after(error.retryAfter ?? 0) >= until) throw error
-      report(error)
-      await pause((error.retryAfter ?? 0) * 1000, signal)
-      await backoff(failures, BACKOFF, signal)
+  signal?.throwIfAborted()
+  const over = new AbortController()
+  signal?.addEventListener('abort', () => over.abort(signal.reason), { signal: over.signal })
+  const end = () => over.abort(new OutcomeUnknown('no node served the call within its wait'))
+  const left = until + WAIT_GRACE - performance.now()
+  // A longer timer would fire at once.
+  const timer = left < 2 ** 31 && setTimeout(end, left)
+  try {
+    for (let failures = 1; ; failures++) {
+      try {
+        return await attempt(over.signal)
+      } catch (error) {
+        if (!mayPass(error) || after(error.retryAfter ?? 0) >= until) throw error
+        report(error)
+        await pause((error.retryAfter ?? 0) * 1000, over.signal)
+        await backoff(failures, BACKOFF, over.signal)
+      }
     }
+  } finally {
+    clearTimeout(timer)
+    over.abort()
   }
 }
 
@@ -1572,7 +1586,7 @@ class Caller {
 
   /** Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is no reason. */
   async #isFrozen(endpoint, { wait, signal }) {
-    if (!this.#isSilent(endpoint, wait ? POLL_SILENCE_MAX : SILENCE_MAX / 2)) return false
+    if (!this.#isSilent(endpoint, Math.min((wait ?? 0) + SILENCE_MAX / 2, POLL_SILENCE_MAX))) return false
     return endpoint !== (await this.#findAnswering(endpoint, signal).catch(() => endpoint))
   }
 

@@ -7,7 +7,7 @@ import { createServer } from 'node:net'
 import { env } from 'node:process'
 import { test } from 'node:test'
 import { inspect } from 'node:util'
-import { Bucket, Denied, InvalidRequest, Lock, LockLost, OutcomeUnknown, Signer, Unavailable } from 'troupe-k2v'
+import { Bucket, Denied, InvalidRequest, Lock, LockLost, OutcomeUnknown, Queue, Signer, Unavailable } from 'troupe-k2v'
 
 const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
 const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
@@ -81,6 +81,15 @@ test('connection URLs are those of the vectors', async () => {
     for (const name of ['K2V_URL', 'AWS_SESSION_TOKEN']) delete env[name]
   }
 })
+
+test('frozen nodes end a finite wait after the grace', () =>
+  answeredBy(
+    (_, { signal }) => new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason))),
+    async (kv) => {
+      const waits = [new Lock(kv.partition('p'), 'l').acquire({ wait: 0.1 }), new Queue(kv.partition('p')).take({ wait: 0.1 })]
+      await Promise.all(waits.map((wait) => assert.rejects(wait, { name: 'OutcomeUnknown', message: /within its wait/ })))
+    },
+  ))
 
 test('a malformed answer is an error of the right class', () =>
   answeredBy(() => new Response('<html>'), async (kv) => {

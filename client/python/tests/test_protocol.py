@@ -229,6 +229,20 @@ class Protocol(unittest.TestCase):
                 key = k2v.Credentials(vector["keyId"], vector["secret"], vector["sessionToken"])
                 self.assertEqual(kv._caller.credentials, key)
 
+    @mock.patch("troupe_k2v._limits.WAIT_GRACE", 0.1)
+    def test_frozen_nodes_end_a_finite_wait_after_the_grace(self) -> None:
+        listeners = [self.enterContext(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
+        endpoints = [f"http://127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
+        items = self.enterContext(k2v.Bucket("b", endpoints, KEY))["p"]
+        for wait in (k2v.Lock(items, "l").acquire, k2v.Queue(items).take):
+            self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait", wait, wait=0.1)
+
+        @mock.patch("troupe_k2v._limits.CALLS_MAX", 0)
+        async def behind_other_calls() -> None:
+            await k2v.AsyncLock(k2v.AsyncBucket("b", endpoints, KEY)["p"], "l").acquire(wait=0.1)
+
+        self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait", asyncio.run, behind_other_calls())
+
     def test_a_missing_variable_is_named(self) -> None:
         with mock.patch.dict(os.environ, {"K2V_URL": "", "K2V_ENDPOINT": " "}):
             self.assertRaisesRegex(k2v.InvalidRequest, "K2V_ENDPOINT", k2v.Bucket.from_env)

@@ -43,6 +43,10 @@ pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30);
 /// must still end before the deadline.
 pub const TAKE_WAIT_MAX: Duration = Duration::from_secs(20);
 
+/// How long a lock's or a queue's `wait` may be exceeded: longer than one fault stops transactions. The caller then
+/// sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
+pub const WAIT_GRACE: Duration = Duration::from_secs(10);
+
 /// The default lease of a lock or a job.
 pub const LEASE: Duration = Duration::from_secs(30);
 
@@ -70,7 +74,7 @@ pub const THROTTLE_SPREAD_BASE: Duration = Duration::from_millis(500);
 /// trip for this.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The same for a poll, which is silent by design. It balances failover time against load on the server.
+/// The same for a long poll, which is silent by design. It balances failover time against load on the server.
 pub const POLL_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// When endpoints are probed in order, each gets this head start before the next one is probed too. The first call of a

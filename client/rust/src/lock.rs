@@ -50,7 +50,7 @@ impl Lock {
         }
     }
 
-    /// How long the lock is held without a renewal. Choose several times the duration of a slow request.
+    /// How long the lock is held without a renewal. Below 10 seconds, the fault of one node can cost it.
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
@@ -69,7 +69,7 @@ impl Lock {
         }
     }
 
-    /// Tries at least once. `None` if another client still holds the lock after `wait`.
+    /// Tries at least once. `None` if another client still holds the lock after `wait`. See [`limits::WAIT_GRACE`].
     pub async fn try_acquire(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
         if self.lease.is_zero() {
             return Err(InvalidArgument::ZeroDuration { name: "lease" }.into());

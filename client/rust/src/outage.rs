@@ -1,11 +1,12 @@
 //! How the wait for a job or a lock outlasts errors that may pass.
 
 use crate::error::{Error, ErrorClass};
+use crate::limits;
 use crate::retry::RetryPolicy;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Receives the errors that are not returned. By default it logs a warning.
 #[derive(Clone)]
@@ -29,11 +30,13 @@ impl Reporter {
     ) -> Result<T, Error> {
         let started = Instant::now();
         let time_left = || wait.saturating_sub(started.elapsed());
+        let after = wait.saturating_add(limits::WAIT_GRACE);
         let mut failures = 0_u32;
         loop {
-            let error = match attempt(time_left()).await {
-                Ok(outcome) => return Ok(outcome),
-                Err(error) => error,
+            let error = match timeout(after.saturating_sub(started.elapsed()), attempt(time_left())).await {
+                Ok(Ok(outcome)) => return Ok(outcome),
+                Ok(Err(error)) => error,
+                Err(_) => return Err(Error::OutcomeUnknown(Box::new(Error::Timeout { after }))),
             };
             failures = failures.saturating_add(1);
             let pause = error.retry_after().unwrap_or_default()

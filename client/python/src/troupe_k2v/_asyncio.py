@@ -39,12 +39,13 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     try:
         effect = next(operation)
         while not isinstance(effect, Emit):
-            if isinstance(effect, Admit) and not is_admitted:
-                is_admitted = await line.acquire()
-            elif isinstance(effect, Pause) and is_admitted:
+            if isinstance(effect, Pause) and is_admitted:
                 is_admitted = False
                 line.release()
             try:
+                if isinstance(effect, Admit) and not is_admitted:
+                    async with asyncio.timeout(effect.timeout):
+                        is_admitted = await line.acquire()
                 result = await _perform(caller, effect)
             except OSError as error:
                 effect = operation.throw(error)

@@ -51,9 +51,8 @@ def _perform(effect: Effect) -> object:
 
 
 def _receive(effect: Receive) -> bytes:
-    time_left = effect.timeout
-    while effect.is_frozen and time_left > limits.SILENCE_MAX:
-        time_left -= limits.SILENCE_MAX
+    ends_at = time.monotonic() + effect.timeout
+    while effect.is_frozen and ends_at - time.monotonic() > limits.SILENCE_MAX:
         effect.socket.settimeout(limits.SILENCE_MAX)
         try:
             return effect.socket.recv(limits.CHUNK_BYTES)
@@ -62,7 +61,7 @@ def _receive(effect: Receive) -> bytes:
             with closing(effect.is_frozen()) as probes:
                 if _run(probes):
                     raise
-    effect.socket.settimeout(time_left)
+    effect.socket.settimeout(max(ends_at - time.monotonic(), 0.001))
     return effect.socket.recv(limits.CHUNK_BYTES)
 
 

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 from . import _arguments as arguments
 from . import _limits as limits
-from ._effects import Admit, Pause, Steps
+from ._effects import Admit, Pause, Steps, bounded
 from ._errors import (
     Denied,
     FailedCondition,
@@ -140,10 +140,11 @@ class Reporter:
 
     def outlast(self, until: float, attempt: Callable[[], Steps[T]]) -> Steps[T]:
         """Repeats `attempt` after each error that may pass before the monotonic clock shows `until`."""
+        overdue = partial(OutcomeUnknown, "no node served the call within its wait")
         failures = 0
         while True:
             try:
-                return (yield from attempt())
+                return (yield from bounded(attempt(), until + limits.WAIT_GRACE, overdue))
             except (Unavailable, OutcomeUnknown) as error:
                 failures += 1
                 pause = backoff(failures, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
@@ -368,7 +369,7 @@ class Caller:
 
     def _is_frozen(self, endpoint: Endpoint, call: Call) -> Steps[bool]:
         """Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is no reason."""
-        if time.monotonic() - endpoint.answered_at < (limits.POLL_SILENCE_MAX if call.waits else limits.SILENCE_MAX):
+        if time.monotonic() - endpoint.answered_at < min(call.waits + limits.SILENCE_MAX, limits.POLL_SILENCE_MAX):
             return False
         return (yield from self._find_answering(endpoint, limits.SILENCE_MAX / 2)) not in (endpoint, None)
 

@@ -5,10 +5,13 @@ Every operation is a generator that never waits: it yields effects, and is resum
 cancelled closes the generator, which gives up its connection without waiting.
 """
 
+import math
+import time
 from collections.abc import Callable, Generator
+from contextlib import closing
 from dataclasses import dataclass
 from socket import socket
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -44,6 +47,8 @@ class Receive:
 class Admit:
     """Waits until few enough calls are under way. The operation counts as one until it pauses, emits or ends."""
 
+    timeout: float = math.inf
+
 
 @dataclass(slots=True)
 class Pause:
@@ -70,3 +75,30 @@ Watchdog: TypeAlias = Callable[[], Steps[bool]]
 
 Stream: TypeAlias = Generator[Effect | Emit[T], Any, None]
 """An operation with many results."""
+
+
+def bounded(
+    steps: Steps[T], ends_at: float, overdue: Callable[[], Exception], allows: Callable[[Effect], bool] = bool
+) -> Steps[T]:
+    """Raises `overdue()` when the monotonic clock shows `ends_at`, or `allows` refuses an effect."""
+    failure = None
+    with closing(steps):
+        try:
+            effect = next(steps)
+            while (left := ends_at - time.monotonic()) > 0 and allows(effect):
+                if isinstance(effect, Pause):
+                    effect.seconds = min(effect.seconds, left)
+                else:
+                    effect.timeout = min(effect.timeout, left)
+                try:
+                    result = yield effect
+                except OSError as error:
+                    if isinstance(effect, Admit):
+                        break
+                    failure = error
+                    effect = steps.throw(error)
+                else:
+                    effect = steps.send(result)
+        except StopIteration as end:
+            return cast(T, end.value)
+    raise overdue() from failure

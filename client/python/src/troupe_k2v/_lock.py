@@ -65,8 +65,7 @@ class BaseLock(Generic[L]):
     def _acquire(self, *, wait: Duration | Omitted = OMITTED) -> Steps[L | None]:
         """Waits for the lock, and returns a lease that the caller must renew and release. `hold` does both.
 
-        The result is `None` after `wait`, which may be exceeded by a second, an outage or a rate limit.
-        A wait of 0 tries once.
+        The result is `None` after `wait`, and 0 tries once. If no node answers, it fails 10 s later.
         """
         until = math.inf if wait is OMITTED else time.monotonic() + arguments.seconds_or_zero("wait", wait)
         return self._reporter.outlast(until, lambda: self._claim(until))

@@ -113,7 +113,7 @@ impl ClientBuilder {
     /// applies to reads, to requests that were certainly not sent, and to the writes that the policy retries.
     ///
     /// A read or a write with a request id fails over if its endpoint is silent for a second while another one
-    /// responds, and a poll does so after ten seconds.
+    /// responds, and a poll does so after at most ten seconds.
     ///
     /// A plain write that was sent must wait for its response or its timeout. So it goes only to an
     /// endpoint that has responded within the last second. If necessary, the client first probes it by reading the item

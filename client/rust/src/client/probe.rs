@@ -59,8 +59,9 @@ impl K2vClient {
         loop {
             let head_start = match (call.held, endpoints.last_answer(chosen.index)) {
                 (_, None) => limits::TRIAL_HEAD_START,
-                (Some(_), Some(_)) => limits::POLL_SILENCE_MAX,
-                (None, Some(_)) => limits::SILENCE_MAX,
+                (held, Some(_)) => {
+                    limits::SILENCE_MAX.saturating_add(held.unwrap_or_default()).min(limits::POLL_SILENCE_MAX)
+                }
             };
             sleep(head_start.saturating_sub(since.elapsed())).await;
             let _guard = endpoints.probe.lock().await;

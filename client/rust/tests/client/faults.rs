@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use k2v_client::{
-    BatchDelete, Bucket, CausalityToken, Error, InvalidResponse, K2vClient, KeyRange, PollRange,
+    BatchDelete, Bucket, CausalityToken, Error, InvalidResponse, K2vClient, KeyRange, Lock, PollRange, Queue,
     RepeatWrites, RetryPolicy, limits,
 };
 use tokio::net::TcpListener;
@@ -43,6 +43,24 @@ async fn reads_are_repeated_until_the_server_is_back() {
     assert_eq!(bucket.read_item("p", "s").await.unwrap().values, ["v".into()]);
     server.inject(&[Fault::HangUpAfterwards, Fault::Refuse(503, "ServiceUnavailable")]);
     assert_eq!(bucket.read_index(&KeyRange::all()).await.unwrap().items.len(), 1);
+}
+
+#[tokio::test]
+async fn a_frozen_server_ends_a_finite_wait_after_the_grace() {
+    let server = Server::start().await;
+    server.freeze(true);
+    let partition = server.bucket().partition("p");
+    let lock = Lock::new(&partition, "l");
+    let queue = Queue::new(&partition);
+    let wait = Duration::from_millis(100);
+    let (held, jobs) = tokio::join!(lock.try_acquire(wait), queue.take(wait, 1));
+    for error in [held.unwrap_err(), jobs.unwrap_err()] {
+        let Error::OutcomeUnknown(cause) = error else { panic!("{error:?}") };
+        assert!(
+            matches!(*cause, Error::Timeout { after } if after == wait + limits::WAIT_GRACE),
+            "{cause:?}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -3,13 +3,12 @@
 import copy
 import time
 from collections.abc import Callable
-from contextlib import closing
 from typing import TypeVar, cast
 
 from .._arguments import Duration, seconds
 from .._bucket import BaseBucket
 from .._calls import Answer, Call, Caller, Safety
-from .._effects import Pause, Send, Steps
+from .._effects import Effect, Pause, Send, Steps, bounded
 from .._errors import OutcomeUnknown, Unavailable
 
 B = TypeVar("B", bound=BaseBucket)
@@ -35,30 +34,24 @@ class _BoundedCaller:
         return getattr(self._caller, name)
 
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
-        ends_at, was_sent, failure = time.monotonic() + self._deadline, False, None
-        # A call pauses when it has tried every node.
-        sent_since_pause = False
-        with closing(self._caller.call(call, parse)) as steps:
-            try:
-                effect = next(steps)
-                while (left := ends_at - time.monotonic()) > 0:
-                    if isinstance(effect, Pause):
-                        if effect.seconds > left or not sent_since_pause:
-                            break
-                        sent_since_pause = False
-                    elif isinstance(effect, Send):
-                        was_sent = sent_since_pause = True
-                    if hasattr(effect, "timeout"):
-                        effect.timeout = min(effect.timeout, left)
-                    try:
-                        result = yield effect
-                    except OSError as error:
-                        failure = error
-                        effect = steps.throw(error)
-                    else:
-                        effect = steps.send(result)
-            except StopIteration as end:
-                return cast(T, end.value)
-        kind = OutcomeUnknown if was_sent and call.safety is not Safety.READ else Unavailable
-        reason = f"no node served the call within {self._deadline:g} s" if was_sent else "no node accepts connections"
-        raise kind(reason) from failure
+        ends_at = time.monotonic() + self._deadline
+        was_sent = sent_since_pause = False
+
+        def allows(effect: Effect) -> bool:
+            nonlocal was_sent, sent_since_pause
+            # A call pauses when it has tried every node.
+            if isinstance(effect, Pause):
+                if not sent_since_pause or time.monotonic() + effect.seconds > ends_at:
+                    return False
+                sent_since_pause = False
+            elif isinstance(effect, Send):
+                was_sent = sent_since_pause = True
+            return True
+
+        def overdue() -> Exception:
+            if not was_sent:
+                return Unavailable("no node accepts connections")
+            kind = Unavailable if call.safety is Safety.READ else OutcomeUnknown
+            return kind(f"no node served the call within {self._deadline:g} s")
+
+        return bounded(self._caller.call(call, parse), ends_at, overdue, allows)
