@@ -102,6 +102,43 @@ fn a_lock_is_held_until_the_process_group_of_its_command_is_empty() {
     assert_eq!(end_of(holder), Some(143));
 }
 
+/// Its `sleep` is in another session, and has lost its parent.
+#[cfg(target_os = "linux")]
+const DAEMON: &str = "setsid sh -c '(echo started; sleep 180; echo survived) &'";
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_descendant_that_leaves_the_process_group_keeps_the_lock_and_gets_its_signals() {
+    let program = Program::shared("daemon");
+    let holder = start_script(&program, "lock locks a", &format!("{DAEMON}; exec sleep 180"));
+    holder.0.terminate();
+    assert_eq!(end_of(holder), Some(143));
+    let holder = start_script(&program, "lock locks a --lease 10s", DAEMON);
+    assert_eq!(program.run("lock locks a --wait 1 -- true").code, 8);
+    program.ok("set locks a another");
+    assert_eq!(end_of(holder), Some(1));
+}
+
+#[test]
+fn a_lock_does_not_wait_for_a_child_that_it_has_inherited() {
+    // `kill` fails if the child has ended.
+    let script = "child=$(sleep 180 >/dev/null & echo $!; exec k2v-cli lock locks a -- true) && kill $child";
+    assert_eq!(Program::shared("inherited").shell(script).code, 0);
+}
+
+#[test]
+fn a_worker_whose_program_cannot_be_started_takes_no_job() {
+    let home = Home::new();
+    let program = Program::shared("mistyped").inside(home.path());
+    home.write("plain", "true");
+    program.ok("enqueue jobs good");
+    for command in ["nonesuch", "./nonesuch", "./plain", "/"] {
+        let ran = program.run(&format!("work jobs --lease 1h --wait 0 -- {command}"));
+        assert!(ran.code == 1 && ran.err.contains("cannot start"), "{ran:?}");
+    }
+    assert_eq!(program.ok("work jobs --wait 0.5 -- printenv K2V_ATTEMPTS").text(), "1\n");
+}
+
 #[test]
 fn sigterm_lets_the_running_job_finish_and_the_worker_takes_no_other() {
     let home = Home::new();

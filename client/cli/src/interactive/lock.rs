@@ -1,6 +1,6 @@
 //! `lock`: runs a command while it holds a lock.
 
-use super::supervisor::Supervisor;
+use super::supervisor::{Supervisor, check_program};
 use super::{parse_duration, parse_positive};
 use crate::failure::Failure;
 use crate::output::key;
@@ -12,9 +12,8 @@ use std::time::Duration;
 /// Run a command while holding a lock
 ///
 /// The lease is renewed while the command runs, and signals are passed on to it. The lock is released when the command
-/// and the processes that it has left in its process group have ended. The exit code is the command's. If the lock is
-/// lost, the command is killed, and the exit code is 1. Its children are killed too, unless the standard input is a
-/// terminal.
+/// and all its descendants have ended, daemons too. The exit code is the command's. If the lock is lost, they are
+/// killed, and the exit code is 1. Outside Linux, only its process group counts, or at a terminal only itself.
 ///
 /// If k2v-cli is paused or gets SIGKILL, the command outlasts the lease. K2V_FENCE holds a number that grows with each
 /// holder, by which others can refuse it then.
@@ -24,10 +23,10 @@ pub(crate) struct Lock {
     pk: String,
     /// The name of the lock, which is its sort key
     name: String,
-    /// How long the lock outlasts a holder that has crashed
+    /// How long the lock outlasts a holder that has crashed. Below 10s, the fault of one node can cost the lock
     #[arg(long, value_name = "TIME", value_parser = parse_positive, default_value = "30s")]
     lease: Duration,
-    /// Exit with 8 if the lock is still taken after this time [default: wait until it is free]
+    /// Exit with 8 if the lock is still taken after this time, or 10s later with 7 if no node answers [default: wait until it is free]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,
     /// The command and its arguments
@@ -37,6 +36,7 @@ pub(crate) struct Lock {
 
 impl Lock {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        check_program(&self.command)?;
         let lock =
             k2v_client::Lock::new(&session.bucket()?.partition(&self.pk), &self.name).lease(self.lease);
         let lock = lock.on_interruption(session.terminal.interruptions());

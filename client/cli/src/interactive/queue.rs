@@ -1,6 +1,6 @@
 //! `enqueue` and `work`, the two ends of a job queue, and `queue`, which counts its jobs.
 
-use super::supervisor::Supervisor;
+use super::supervisor::{Supervisor, check_program};
 use super::{ValueSource, parse_delay, parse_duration, parse_positive};
 use crate::failure::Failure;
 use crate::output::{Format, key};
@@ -72,8 +72,8 @@ impl Stats {
 /// Run a command for each job of a queue
 ///
 /// The command reads the job from its standard input, and finds K2V_JOB (its name) and K2V_ATTEMPTS in the environment.
-/// The lease is extended while it runs. If it succeeds, the job is deleted, and otherwise tried again. So no job is
-/// lost, and one may run twice.
+/// The lease is extended while it or its descendants run. If it succeeds, the job is deleted, and otherwise tried
+/// again. So no job is lost, and one may run twice.
 ///
 /// A signal ends the worker after the command. The first SIGTERM lets the command finish, and other signals are passed
 /// on to it. The worker outlasts an outage of the cluster.
@@ -81,13 +81,13 @@ impl Stats {
 pub(crate) struct Work {
     /// The partition key of the queue
     pk: String,
-    /// After this time, the job of a worker that has crashed goes to another
+    /// After this time, the job of a worker that has crashed goes to another. Below 10s, the fault of one node can do that too
     #[arg(long, value_name = "TIME", value_parser = parse_positive, default_value = "30s")]
     lease: Duration,
     /// After this time, a job that has failed is due again
     #[arg(long, value_name = "TIME", value_parser = parse_delay, default_value = "30s")]
     retry_after: Duration,
-    /// End when no job was due for this time [default: keep waiting]
+    /// End when no job was due for this time, or 10s later with 7 if no node answers [default: keep waiting]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,
     /// Move a job to --dead-letter after this many attempts
@@ -103,6 +103,7 @@ pub(crate) struct Work {
 
 impl Work {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        check_program(&self.command)?;
         let bucket = session.bucket()?;
         let terminal = session.terminal;
         let mut queue = Queue::new(&bucket.partition(&self.pk))

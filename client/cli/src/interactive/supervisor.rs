@@ -2,13 +2,15 @@
 //! without one, so such signals are caught and passed on.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, IsTerminal};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
+use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{self, SignalKind};
@@ -18,8 +20,21 @@ use crate::failure::Failure;
 const PASSED_ON: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
-/// How often the process group is checked. Only the end of a child of this program causes a signal.
-const GROUP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the command's processes are checked. Only the end of a child of this program causes a signal.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Fails unless the first word names an executable file, by its path or in `PATH`.
+pub(super) fn check_program(words: &[OsString]) -> Result<(), Failure> {
+    let Some(program) = words.first() else { return Ok(()) };
+    let has_folder = program.as_encoded_bytes().contains(&b'/');
+    let path = std::env::var_os("PATH").unwrap_or("/bin:/usr/bin".into());
+    let folders = if has_folder { vec![PathBuf::new()] } else { std::env::split_paths(&path).collect() };
+    let mut files = folders.iter().map(|folder| folder.join(program));
+    if files.any(|file| file.is_file() && access(&file, Access::EXEC_OK).is_ok()) {
+        return Ok(());
+    }
+    Err(Failure::io(format!("start {}", program.display()))(io::Error::other("no such executable file")))
+}
 
 pub(super) struct Supervisor {
     listeners: Vec<(Signal, unix::Signal)>,
@@ -30,8 +45,7 @@ pub(super) struct Supervisor {
 impl Supervisor {
     /// From now on, the signals no longer end this program.
     pub(super) fn new() -> Result<Self, Failure> {
-        // Orphans become children of this program. A container's first process may never reap them, and their group
-        // would then never be empty.
+        // Orphans become children of this program, so it can find them.
         #[cfg(target_os = "linux")]
         let _ = process::set_child_subreaper(Some(process::getpid()));
         let listeners = PASSED_ON.into_iter().map(|signal| Ok((signal, listen(signal)?)));
@@ -53,7 +67,7 @@ impl Supervisor {
     }
 
     /// Runs a program with its arguments, and returns its exit code once the processes that it has left behind have
-    /// ended too. If the future is dropped, the program is killed.
+    /// ended too. If the future is dropped, they are all killed.
     pub(super) async fn run(
         &mut self,
         words: &[OsString],
@@ -72,20 +86,22 @@ impl Supervisor {
             .envs(variables.iter().cloned())
             .stdin(input.map_or_else(Stdio::inherit, Stdio::from));
         let mut exits = listen(Signal::CHILD)?;
+        let inherited = children(process::getpid());
         let child = command.spawn().map_err(Failure::io(format!("start {}", program.display())))?;
-        let mut running = Running { pid: Pid::from_child(&child), has_own_group, code: None };
+        let pid = Pid::from_child(&child);
+        let mut running = Running { pid, group: has_own_group.then_some(pid), inherited, code: None };
         loop {
             if let Some(code) = running.outcome() {
                 return Ok(code);
             }
             tokio::select! {
-                _ = tokio::time::timeout(GROUP_CHECK_INTERVAL, exits.recv()) => {}
+                _ = tokio::time::timeout(CHECK_INTERVAL, exits.recv()) => {}
                 signal = self.next_signal() => {
                     let is_withheld = signal == Signal::TERM && std::mem::take(&mut self.lets_finish);
                     // The terminal sends these two to the whole foreground group.
                     let has_arrived = !has_own_group && [Signal::INT, Signal::QUIT].contains(&signal);
-                    if !is_withheld && !has_arrived {
-                        running.signal(signal);
+                    if !is_withheld {
+                        running.signal(signal, has_arrived.then(process::getpgrp));
                     }
                 }
             }
@@ -106,45 +122,69 @@ impl Supervisor {
 
 struct Running {
     pid: Pid,
-    has_own_group: bool,
+    /// The command's own process group, until that is empty and its id may be used again.
+    group: Option<Pid>,
+    /// Children that are not the command's, such as a shell's `>(tee log)`.
+    inherited: Vec<Pid>,
     /// Set when the command itself is reaped.
     code: Option<u8>,
 }
 
 impl Running {
-    /// Reaps the children that have ended. Returns the command's exit code if no process of its group is left.
+    /// Reaps the children that have ended. Returns the command's exit code if none of its processes is left.
     fn outcome(&mut self) -> Option<u8> {
         while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
-            if pid == self.pid {
+            if pid == self.pid && self.code.is_none() {
                 let code = status.exit_status().and_then(|code| code.try_into().ok());
                 self.code = code.or(status.terminating_signal().map(code_of_signal)).or(Some(1));
             }
         }
-        self.code.filter(|_| match self.has_own_group {
-            true => process::test_kill_process_group(self.pid) == Err(Errno::SRCH),
-            // The group also has this program, and perhaps its pipeline. So only the children in it count.
-            false => process::waitpid(None, WaitOptions::NOHANG).is_err(),
-        })
+        self.group.take_if(|group| process::test_kill_process_group(*group) == Err(Errno::SRCH));
+        self.code.filter(|_| self.group.is_none() && self.processes().is_empty())
     }
 
-    /// An id is not used again before its process is reaped and its group is empty.
-    fn signal(&self, signal: Signal) {
-        // It fails if the command has ended, or has become another user's.
-        if self.has_own_group {
-            let _ = process::kill_process_group(self.pid, signal);
-        } else if self.code.is_none() {
-            let _ = process::kill_process(self.pid, signal);
+    /// The command and its descendants.
+    fn processes(&self) -> Vec<Pid> {
+        let mut pending = children(process::getpid());
+        pending.retain(|pid| !self.inherited.contains(pid));
+        pending.extend(self.code.is_none().then_some(self.pid));
+        let mut found = Vec::new();
+        while let Some(pid) = pending.pop() {
+            if !found.contains(&pid) {
+                found.push(pid);
+                pending.extend(children(pid));
+            }
         }
+        found
+    }
+
+    /// Signals each process once, except those of the group `spared`. False if all have ended or are another user's.
+    fn signal(&self, signal: Signal, spared: Option<Pid>) -> bool {
+        let mut others = self.processes();
+        others.retain(|pid| process::getpgid(Some(*pid)).ok() != self.group.or(spared));
+        let mut was_sent = self.group.is_some_and(|group| process::kill_process_group(group, signal).is_ok());
+        for pid in others {
+            was_sent |= process::kill_process(pid, signal).is_ok();
+        }
+        was_sent
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if self.outcome().is_none() {
-            self.signal(Signal::KILL);
-            let _ = process::waitpid(Some(self.pid), WaitOptions::empty());
+        // A process may fork between the listing and the signal.
+        while self.outcome().is_none() && self.signal(Signal::KILL, None) {
+            std::thread::sleep(CHECK_INTERVAL);
         }
     }
+}
+
+/// Only Linux lists them.
+fn children(parent: Pid) -> Vec<Pid> {
+    let threads = fs::read_dir(format!("/proc/{}/task", parent.as_raw_pid())).into_iter().flatten().flatten();
+    let list: String =
+        threads.flat_map(|thread| fs::read_to_string(thread.path().join("children"))).collect();
+    list.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
 }
 
 fn listen(signal: Signal) -> Result<unix::Signal, Failure> {
