@@ -1119,9 +1119,6 @@ pub const DIAL_STAGGER_MS: u64 = 500;
 /// configured.
 pub const PEER_ADDRS_MAX: usize = 8192;
 
-/// Stores that a peer may report; it has one. A peer that reports more is refused.
-pub const PEER_ENVIRONMENTS_MAX: usize = 1024;
-
 // Expiry.
 
 /// The latest time of expiry, in Unix milliseconds: the end of the year 9999. A later one gets 400. Most likely the
