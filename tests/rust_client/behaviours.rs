@@ -738,7 +738,7 @@ async fn faults_have_the_listed_outcomes(partition: &Partition, cluster: &Cluste
         };
         match (case.outcome.as_str(), result) {
             ("ok", Ok(())) => {
-                assert!(case.call == "get" || text(partition, &case.name).await.unwrap() == "1", "{case:?}")
+                assert!(case.call == "get" || text(partition, &case.name).await.unwrap() == "1", "{case:?}");
             }
             ("unknown", Err(Error::OutcomeUnknown(_))) => {}
             (_, result) => panic!("{case:?}: {result:?}"),

@@ -228,7 +228,7 @@ fn the_command_line_has_the_listed_outcome_of_each_fault() {
                     ("ok", "get", 0) => assert_eq!(ran.text(), "v"),
                     ("ok", _, 0) => assert_eq!(program.ok(&format!("get p {}", case.name)).text(), "1"),
                     ("unknown", _, 6) => {
-                        assert!(ran.err.contains("outcome of the write is unknown"), "{ran:?}")
+                        assert!(ran.err.contains("outcome of the write is unknown"), "{ran:?}");
                     }
                     _ => panic!("{case:?}: {ran:?}"),
                 }

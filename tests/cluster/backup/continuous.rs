@@ -131,7 +131,7 @@ fn a_copy_of_a_cluster_writes_no_backup_after_those_of_the_original_but_one_old_
     while_stopped(&mut cluster, &[0, 1, 2], set_back);
     nightly.refuses(&cli, "create", "a copy of this cluster");
     (0..3).for_each(|at| {
-        _ = wait_for_text("a copy of this cluster", || cluster.try_command(at, &["alarms"]).text())
+        _ = wait_for_text("a copy of this cluster", || cluster.try_command(at, &["alarms"]).text());
     });
     for repository in [continuous, nightly] {
         assert_eq!(repository.restored(&cluster, 0, ""), stored);

@@ -270,6 +270,7 @@ async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
 async fn sign_outs_that_wait_share_decrees_and_another_key_does_not_wait_for_them_all() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
+    #[expect(clippy::async_yields_async, reason = "the answers are awaited later")]
     let sign_out = async |key, user: usize| {
         scene.admit(key, "/app?revoke", &json!({ "prefix": format!("u/{user}/") })).await
     };

@@ -313,8 +313,12 @@ impl Body {
     /// offer would take back its refusal.
     fn may_come_twice(&self) -> bool {
         match self {
-            Body::Ask(_, Ask::Coordinate { .. } | Ask::Subscribe { .. })
-            | Body::Ask(_, Ask::Register { request: RegisterRequest::Prepare { offer: Some(_), .. }, .. })
+            Body::Ask(
+                _,
+                Ask::Coordinate { .. }
+                | Ask::Subscribe { .. }
+                | Ask::Register { request: RegisterRequest::Prepare { offer: Some(_), .. }, .. },
+            )
             | Body::Tell(Tell::Signal { .. } | Tell::Unsubscribe { .. }) => false,
             Body::Ask(
                 _,
