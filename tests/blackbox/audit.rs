@@ -90,16 +90,17 @@ fn a_line_names_the_caller_its_address_and_the_object_but_no_secret() {
 fn a_caller_can_neither_forge_a_line_nor_hide_a_detail_nor_escape_by_hanging_up() {
     let node = Node::dev();
     let forged = "\"}\n\r\u{85}\u{2028}\u{1b}[2K😀 who=forged";
-    let create = |scope: &[&str]| {
-        node.admin()
-            .post("/v2/CreateAdminToken", &[], &json!({ "name": "shown", "scope": scope }))
-            .expect(200);
+    let details = |path: &str, body: Value| {
+        node.admin().post(path, &[], &body).expect(200);
         let line = node.log().lines().rfind(|line| line.contains("who=forged")).unwrap().to_owned();
         assert!(line.len() < 5000 && line.bytes().all(|byte| matches!(byte, b' '..=b'~')), "{line}");
         line.split_once("result=ok details=").unwrap().1.parse::<Value>().unwrap()
     };
-    assert_eq!(create(&[forged])["scope"][0], forged);
-    assert_eq!(create(&[forged; 128])["name"], "shown");
+    let role = json!({ "id": "ab".repeat(32), "zone": "z", "capacity": null, "tags": [forged] });
+    assert_eq!(details("/v2/UpdateClusterLayout", json!({ "roles": [role] }))["roles"][0]["tags"][0], forged);
+    // A scope has no control characters.
+    let scope = vec![forged.replace(char::is_control, ""); 128];
+    assert_eq!(details("/v2/CreateAdminToken", json!({ "name": "shown", "scope": scope }))["name"], "shown");
 
     let request = with_token("POST", "/v2/CreateKey", &new_token(&node, "*")).with("expect", "100-continue");
     let mut connection = Connection::open_at(node.admin_addr()).unwrap();
