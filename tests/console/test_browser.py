@@ -189,7 +189,7 @@ class Script(InBrowser):
         expect(self.page.locator("summary")).to_be_focused()
 
     def test_the_copied_commands_read_the_item(self):
-        variables = dict(re.findall(r"export (\w+)=(\S+)", node.log.read_text()))
+        variables = dict(re.findall(r"export (\w+)='?([^\s']+)", node.log.read_text()))
         for key in ["plain", "it's $(x) ع\n\u202e"]:
             node.put("dev", [(key, key, b"found")])
             for path, query in [("/item", {"sk": key}), ("/browse", {"prefix": key[:2]})]:
