@@ -77,22 +77,22 @@ pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
 
 /// Mutations that take hundreds of runs of a cluster to catch, each with a seed that catches it.
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
-    (Mutation::AckOfAnEarlierIncarnationCounted, 4_827),
+    (Mutation::AckOfAnEarlierIncarnationCounted, 5_964),
     (Mutation::RecoveringReplicaVotes, 505),
-    (Mutation::ChangesReturnedBeforeTheRepair, 388),
-    (Mutation::FewerReplicasReadWithoutComparing, 336),
+    (Mutation::ChangesReturnedBeforeTheRepair, 734),
+    (Mutation::FewerReplicasReadWithoutComparing, 635),
     (Mutation::FilterBeforeMerge, 430),
-    (Mutation::LaterCommitIgnored, 545),
-    (Mutation::LostNodeVotes, 376),
-    (Mutation::StrippedByAClockNotStored, 466),
+    (Mutation::LaterCommitIgnored, 687),
+    (Mutation::LostNodeVotes, 480),
+    (Mutation::StrippedByAClockNotStored, 477),
     (Mutation::UndecidedNodeVotes, 2_004),
-    (Mutation::UnknownTombstoneDropped, 430),
+    (Mutation::UnknownTombstoneDropped, 473),
 ];
 
 /// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
 /// short test run: if the seed moves, the next one is near.
 pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
-    (Mutation::MissingRowsVouchedFor, 160),
+    (Mutation::MissingRowsVouchedFor, 183),
     (Mutation::OwnClockLeftOutOfMerges, 23),
     (Mutation::RepairedOnAReadQuorum, 59),
     (Mutation::TokenOfAnotherItemAccepted, 12),
