@@ -99,6 +99,7 @@ mod tests {
     use super::super::changes::{Since, Unseen};
     use super::*;
     use troupe_base::ids::WriterId;
+    use troupe_base::mutation::turn_on;
     use troupe_causality::{Dot, Value};
 
     fn clock(pairs: &[(u64, u64)]) -> Context {
@@ -122,6 +123,8 @@ mod tests {
         assert!(!is_collected(901, &[(1, 5), (2, 7)]), "too young");
         assert!(!is_collected(0, &[(1, 4), (2, 7)]), "its dot is not covered");
         assert!(!is_collected(0, &[(1, 5), (2, 6)]), "nor what it discarded");
+        turn_on(Some(Mutation::UnknownTombstoneDropped));
+        assert!(is_collected(0, &[(1, 5), (2, 6)]), "the mutation is caught");
     }
 
     #[test]

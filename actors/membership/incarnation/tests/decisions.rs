@@ -60,6 +60,22 @@ fn a_node_waits_for_peers_that_may_know_a_later_commit() {
 }
 
 #[test]
+fn a_node_whose_disk_went_back_votes_neither_before_the_replies_nor_after_them() {
+    let votes = |mutation| {
+        turn_on(mutation);
+        let mut core = started(10);
+        let before = core.data_state().may_vote();
+        core.step(&stores(10), answer(B, None));
+        core.step(&stores(10), answer(C, Some(report(INCARNATION, 11))));
+        (before, core.data_state().may_vote())
+    };
+    assert_eq!(votes(None), (false, false));
+    assert_eq!(votes(Some(Mutation::UndecidedNodeVotes)), (true, false));
+    assert_eq!(votes(Some(Mutation::LostNodeVotes)), (false, true));
+    assert_eq!(votes(Some(Mutation::LaterCommitIgnored)), (false, true));
+}
+
+#[test]
 fn both_answers_of_two_peers_settle_it_at_once() {
     let mut core = started(10);
     core.step(&stores(10), answer(B, Some(report(INCARNATION, 10))));
