@@ -2,7 +2,6 @@
 
 use super::message::Message;
 use super::poll::remote::RemoteSubscriptions;
-use super::transact::core::leaders;
 use super::write::core::reaches_write_quorum;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -122,7 +121,7 @@ impl Router {
         let links = self.peers.links();
         let mut reachable = Vec::new();
         let mut suspected = Vec::new();
-        for leader in leaders(layout, shard) {
+        for leader in layout.leaders(shard) {
             let is_direct = leader == self.node || is_working(&links, leader);
             // Leading beside a better leader would slow both down.
             if !is_direct && reachable.is_empty() {
@@ -141,7 +140,7 @@ impl Router {
     /// Whether this node is the first of [`Router::leaders`].
     pub(super) fn is_first_leader(&self, shard: ShardIndex) -> bool {
         let layout = self.layout();
-        let is_first_of_all = leaders(&layout, shard).next() == Some(self.node);
+        let is_first_of_all = layout.leaders(shard).next() == Some(self.node);
         is_first_of_all || self.leaders(&layout, shard).first() == Some(&self.node)
     }
 

@@ -5,16 +5,14 @@
 //! write, so a take sees all of an earlier transaction or nothing. It cannot do that for the proposals of another leader, and
 //! then the range is read again.
 
-use super::apply::LeaderTime;
-use super::group::QueuedTransaction;
-use super::request::{TakeKind, TransactionBody};
+use super::request::TakeKind;
 use crate::range_read::merge::order;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{PartitionHash, SortKey};
-use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, TAKE_ITEMS_MAX};
+use troupe_base::limits::TAKE_ITEMS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_shard::{HeadScan, RangeHead, Register};
 use troupe_store::Snapshot;
@@ -35,63 +33,6 @@ pub struct TakeCandidates {
     finished: u64,
     /// Whether only the leader's replica was read.
     is_local: bool,
-}
-
-/// Gives the takes of a group that have no candidates those of the leader's `snapshot`, which must be of a complete replica.
-/// The proposals up to the time `finished` must have been finished before it was taken. A take is left without candidates
-/// if its range begins with values that it cannot take, or the group has no room for them.
-pub fn list_candidates(
-    snapshot: &impl Snapshot,
-    requests: &mut [QueuedTransaction],
-    now: LeaderTime,
-    finished: u64,
-) {
-    let mut sources: Vec<(TakeCandidates, usize, Vec<usize>)> = Vec::new();
-    for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.candidates.is_none()) {
-        let TransactionBody::Take(query) = &request.transaction.body else { continue };
-        // The length of a lease does not matter.
-        let kind = match &query.kind {
-            TakeKind::Lease { .. } => TakeKind::Lease { lease_ms: 0 },
-            TakeKind::Delete(_) => query.kind.clone(),
-        };
-        let partition = request.transaction.partition.hash;
-        match sources.iter_mut().find(|(other, ..)| other.partition == partition && other.kind == kind) {
-            Some((_, wanted, takes)) => {
-                *wanted += query.items_max;
-                takes.push(at);
-            }
-            None => sources.push((
-                TakeCandidates::new(partition, kind, now.jobs, finished),
-                query.items_max,
-                vec![at],
-            )),
-        }
-    }
-    let mut scan = HeadScan::new(snapshot);
-    let mut seen = BTreeSet::new();
-    let mut room =
-        CONDITIONAL_ITEMS_MAX.saturating_sub(requests.iter().map(|one| one.items(&mut seen)).sum());
-    for (mut candidates, wanted, takes) in sources {
-        let wanted = wanted.min(room);
-        let mut keys = Vec::new();
-        let mut are_offered = true;
-        let scanned = scan.values(candidates.partition, &candidates.covered, |key, mut item| {
-            item.expire(now.cluster);
-            are_offered = candidates.kind.offers(key.as_str()) && !item.is_tombstone();
-            keys.push(key);
-            if are_offered && keys.len() < wanted {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        });
-        if scanned.is_some() && are_offered && keys.len() <= room {
-            room -= keys.len();
-            candidates.add_local(&keys, keys.len() == wanted && wanted > 0);
-            let shared = Arc::new(candidates);
-            takes.into_iter().for_each(|at| requests[at].candidates = Some(Arc::clone(&shared)));
-        }
-    }
 }
 
 impl TakeCandidates {
@@ -122,6 +63,30 @@ impl TakeCandidates {
     pub fn add_local(&mut self, keys: &[SortKey], has_more: bool) {
         self.is_local = true;
         self.add_read(keys, has_more);
+    }
+
+    /// Adds up to `wanted` keys of the leader's replica. `None` if the range begins with values that cannot be taken, or the
+    /// scan fails.
+    pub(super) fn scanned(
+        mut self,
+        scan: &mut HeadScan<'_, impl Snapshot>,
+        now: ExpiryTime,
+        wanted: usize,
+    ) -> Option<TakeCandidates> {
+        let mut keys = Vec::new();
+        let mut are_offered = true;
+        scan.values(self.partition, &self.covered, |key, mut item| {
+            item.expire(now);
+            are_offered = self.kind.offers(key.as_str()) && !item.is_tombstone();
+            keys.push(key);
+            if are_offered && keys.len() < wanted {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        self.add_local(&keys, keys.len() == wanted && wanted > 0);
+        (are_offered && keys.len() <= wanted).then_some(self)
     }
 
     /// What the other replicas have to check, if anything.

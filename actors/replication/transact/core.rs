@@ -190,12 +190,6 @@ enum Vote {
     Failed,
 }
 
-/// The replicas that may lead a shard, in the order in which every node tries them. Shards begin at different replicas,
-/// which spreads the work. Two nodes that disagree about the leader only slow each other down.
-pub fn leaders(layout: &Layout, shard: ShardIndex) -> impl Iterator<Item = NodeId> {
-    layout.leaders(shard)
-}
-
 impl Decision {
     /// Begins to decide `requests`. No other decision of this node may be under way for the shard.
     pub fn start(

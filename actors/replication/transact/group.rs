@@ -9,7 +9,8 @@
 use super::apply::{Applier, ItemsByKey, LeaderTime};
 use super::candidates::TakeCandidates;
 use super::request::{
-    Idempotency, ItemOperation, OperationResult, RequestOutcome, TakeQuery, Transaction, TransactionBody,
+    Idempotency, ItemOperation, OperationResult, RequestOutcome, TakeKind, TakeQuery, Transaction,
+    TransactionBody,
 };
 use crate::range_read::cursor::weight;
 use serde_bytes::ByteBuf;
@@ -19,7 +20,10 @@ use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item};
-use troupe_shard::{ItemQuery, ItemState, Quota, RangeHead, RegisterPromise, ShardLimits, WriteError};
+use troupe_shard::{
+    HeadScan, ItemQuery, ItemState, Quota, RangeHead, RegisterPromise, ShardLimits, WriteError,
+};
+use troupe_store::Snapshot;
 use troupe_store::outcomes::{KnownOutcome, Outcomes, TransactionId};
 
 /// A transaction in the leader's queue, with what the shell has found out for it.
@@ -56,6 +60,45 @@ pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usi
         requests += 1;
     }
     requests
+}
+
+/// Gives the takes of a group that have no candidates those of the leader's `snapshot`, which must be of a complete replica.
+/// The proposals up to the time `finished` must have been finished before it was taken. A take is left without candidates
+/// if its range begins with values that it cannot take, or the group has no room for them.
+pub fn list_candidates(
+    snapshot: &impl Snapshot,
+    requests: &mut [QueuedTransaction],
+    now: LeaderTime,
+    finished: u64,
+) {
+    let mut sources: Vec<(_, usize, Vec<usize>)> = Vec::new();
+    for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.candidates.is_none()) {
+        let TransactionBody::Take(query) = &request.transaction.body else { continue };
+        // The length of a lease does not matter.
+        let kind = match &query.kind {
+            TakeKind::Lease { .. } => TakeKind::Lease { lease_ms: 0 },
+            TakeKind::Delete(_) => query.kind.clone(),
+        };
+        let source = (request.transaction.partition.hash, kind);
+        match sources.iter_mut().find(|(other, ..)| *other == source) {
+            Some((_, wanted, takes)) => {
+                *wanted += query.items_max;
+                takes.push(at);
+            }
+            None => sources.push((source, query.items_max, vec![at])),
+        }
+    }
+    let mut scan = HeadScan::new(snapshot);
+    let mut seen = BTreeSet::new();
+    let mut room =
+        CONDITIONAL_ITEMS_MAX.saturating_sub(requests.iter().map(|one| one.items(&mut seen)).sum());
+    for ((partition, kind), wanted, takes) in sources {
+        let empty = TakeCandidates::new(partition, kind, now.jobs, finished);
+        let Some(candidates) = empty.scanned(&mut scan, now.cluster, wanted.min(room)) else { continue };
+        room -= candidates.keys().len();
+        let shared = Arc::new(candidates);
+        takes.into_iter().for_each(|at| requests[at].candidates = Some(Arc::clone(&shared)));
+    }
 }
 
 /// The requests of a group, and the items that they name.

@@ -33,8 +33,8 @@ pub(super) mod shell;
 pub(super) mod take;
 
 pub use apply::LeaderTime;
-pub use candidates::{TakeCandidates, list_candidates};
-pub use group::{QueuedTransaction, group_size};
+pub use candidates::TakeCandidates;
+pub use group::{QueuedTransaction, group_size, list_candidates};
 pub use request::{
     Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, RequeueReason, TakeKind,
     TakeQuery, Transaction, TransactionBody,

@@ -2,9 +2,9 @@
 
 use super::apply::LeaderTime;
 use super::backlog::{Backlog, BacklogEntry};
-use super::candidates::{TakeCandidates, list_candidates};
+use super::candidates::TakeCandidates;
 use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
-use super::group::QueuedTransaction;
+use super::group::{QueuedTransaction, list_candidates};
 use super::outcomes::{OutcomeBudget, OutcomeReservation};
 use super::request::{RequestOutcome, TakeKind, Transaction};
 use crate::message::{Message, RegisterAnswer, decode};

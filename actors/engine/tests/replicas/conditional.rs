@@ -11,7 +11,6 @@ use troupe_base::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_
 use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_replication::message::Message;
-use troupe_replication::transact::core::leaders;
 use troupe_replication::transact::{ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody};
 use troupe_shard::{
     Condition, ItemState, Lineage, Proposal, ProposalId, RegisterBallot, RegisterReply, RegisterRequest,
@@ -49,7 +48,7 @@ impl Cluster {
     /// The replicas in the order in which they lead.
     pub(crate) fn leaders(&self) -> Vec<usize> {
         let at = |id| self.nodes.iter().position(|node| node.id == id).expect("a node of this cluster");
-        leaders(&self.layout, shard()).map(at).collect()
+        self.layout.leaders(shard()).map(at).collect()
     }
 
     /// Has a replica accept the creation of `key`, as if the leader had failed after that.

@@ -573,6 +573,6 @@ fn shards_begin_at_different_leaders() {
     for shard in ShardIndex::all().take(7) {
         let mut expected = layout.read_set(shard).nodes.to_vec();
         expected.rotate_left(shard.index() % 3);
-        assert_eq!(leaders(&layout, shard).collect::<Vec<_>>(), expected);
+        assert_eq!(layout.leaders(shard).collect::<Vec<_>>(), expected);
     }
 }

@@ -15,9 +15,7 @@ use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, NodeId};
 use troupe_control::layout::Layout;
-use troupe_replication::transact::core::{
-    Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId, leaders,
-};
+use troupe_replication::transact::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
 use troupe_replication::transact::{
     LeaderTime, QueuedTransaction, RequestOutcome, group_size, list_candidates,
 };
@@ -90,7 +88,7 @@ pub(crate) enum LeaderStep {
 impl Cluster {
     /// The replicas that a node tries for a conditional write.
     pub(super) fn leaders_of(&mut self, node: usize, layout: &Layout, shard: usize) -> Vec<NodeId> {
-        let in_order: Vec<NodeId> = leaders(layout, SHARDS[shard]).collect();
+        let in_order: Vec<NodeId> = layout.leaders(SHARDS[shard]).collect();
         let reachable = self.reachable(node, &in_order);
         match self.random.percent(ASTRAY_PERCENT) {
             true => reachable,
