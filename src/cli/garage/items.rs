@@ -25,10 +25,12 @@ const SWITCHED: &str = "switched";
 #[derive(Debug, Args)]
 pub(super) struct ItemsArgs {
     /// The K2V API of Garage, such as `http://garage:3904`: the source
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", required = false, required_unless_present = "no_items")]
+    #[arg(default_value_if("no_items", "true", ""))]
     garage_k2v: String,
     /// The K2V API of Troupe, such as `http://troupe:3904`: the target
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", required = false, required_unless_present = "no_items")]
+    #[arg(default_value_if("no_items", "true", ""))]
     k2v: String,
     /// `s3_region` of Garage's configuration; Troupe needs the same, so that applications keep working
     #[arg(long, value_name = "REGION", default_value = "garage")]
