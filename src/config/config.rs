@@ -207,11 +207,11 @@ pub struct RequestConfig {
     pub item_bytes_max: usize,
     /// How long a tombstone stays visible to range pollers before it is collected.
     pub tombstone_delay: Duration,
-    /// How far a signature's date may be from this node's clock, either way.
+    /// How far a signature's date may be from the cluster's time, either way.
     pub clock_window: Duration,
     /// A request that takes longer is logged.
     pub slow_request: Duration,
-    /// Whether the log names the partition of a slow request by its key, and not by its hash.
+    /// Whether the logs name partitions by their keys, and not by their hashes.
     pub log_partition_keys: bool,
 }
 

@@ -23,8 +23,8 @@ const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Heartbeats of a thread per timeout of the manager.
 const BEATS_PER_TIMEOUT: u32 = 8;
 
-/// A thread may be silent for the manager's timeout divided by this. The manager then receives nothing for the other
-/// half before it acts.
+/// A thread may be silent for the manager's timeout divided by this. The pings end then, and the manager acts a whole
+/// timeout later.
 const STALL_DIVISOR: u32 = 2;
 
 /// Checks per timeout of the manager.
