@@ -75,7 +75,8 @@ long_tail() {
 fuzzing() {
     local file target
     reuse_allocator
-    fuzz/build
+    # Nothing is measured with the fuzz targets. Only here, because the profile `dist` would inherit the level.
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 fuzz/build
     draw_seed TROUPE_FUZZ_SEED
     for file in fuzz/fuzz_targets/*.rs; do
         target=$(basename "$file" .rs)

@@ -28,7 +28,7 @@ upgrades() {
 # of codegen units keeps its own crates apart from those of other builds. The next `cargo test` puts its own program back.
 build_unoptimised() { # FILE CODEGEN_UNITS CARGO_ARGUMENT...
     cargo tree --workspace --depth 0 --prefix none \
-        | awk -v units="$2" 'NF { printf "[profile.dev.package.%s]\nopt-level = 0\ncodegen-units = %d\n", $1, units }' >"$1.toml"
+        | awk -v units="$2" 'NF { printf "[profile.test.package.%s]\nopt-level = 0\ncodegen-units = %d\n", $1, units }' >"$1.toml"
     cargo --config "$1.toml" test --workspace --locked --no-run --test tidy "${@:3}"
     mv "$built/debug/troupe" "$1"
 }

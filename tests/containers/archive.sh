@@ -46,6 +46,6 @@ counts 4 "tar -xf troupe-k2v-*.crate
     async fn main() -> Result<(), k2v_client::Error> {
         println!(\"{}\", k2v_client::Bucket::from_env()?.partition(\"stock\").incr(\"apples\", 1).await?);
         Ok(())
-    }' >src/cli/main.rs
+    }' >src/main.rs
     cargo run --quiet"
 echo "the archive's programs run with glibc 2.28, and serve the wheel, the npm package and the crate"
