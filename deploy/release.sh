@@ -44,20 +44,19 @@ main() {
 }
 
 programs() {
-    local arch commit target gcc
+    local arch commit compiled gcc
     commit=$(current_commit)
     rm -rf "$staging"/{amd64,arm64}
     for arch in "${architectures[@]}"; do
-        target=${cpu[$arch]}-unknown-linux-gnu gcc=$staging/tools/bin/${cpu[$arch]}-conda-linux-gnu
-        # Our RUSTFLAGS replace the builder's, which may select its own processor. jemalloc aborts if the kernel's pages are
-        # larger than it was built for, and kernels for arm64 use up to 64 KiB. The C libraries are hardened as Debian's are.
-        env TROUPE_COMMIT="$commit" RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo" \
-            AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16 "CC_${target//-/_}=$gcc-gcc" "AR_${target//-/_}=$gcc-ar" \
-            "CFLAGS_${target//-/_}=-fstack-protector-strong -D_FORTIFY_SOURCE=2" \
-            cargo build --profile dist --locked --target "$target" --config "target.$target.linker='$gcc-gcc'"
-        [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
-        check_portable "$gcc-objdump" "$built/$target"/dist/{troupe,k2v-cli}
-        install -D --strip --strip-program "$gcc-strip" -t "$staging/$arch" "$built/$target"/dist/{troupe,k2v-cli}
+        if [ "$arch" = "$host" ] && install_profiler; then
+            train
+            compile "$arch" "-Cprofile-use=$staging/troupe.profdata"
+        else
+            echo "note: the programs for $arch are built without profile-guided optimisation"
+            compile "$arch"
+        fi
+        check_portable "$gcc-objdump" "$compiled"/{troupe,k2v-cli}
+        install -D --strip --strip-program "$gcc-strip" -t "$staging/$arch" "$compiled"/{troupe,k2v-cli}
     done
 }
 
@@ -162,6 +161,41 @@ run() { # STEP...
         mkdir -p "$out"
         "$step"
     done
+}
+
+# Part of `programs`. Sets $compiled to the programs' folder, and $gcc to the prefix of their C tools.
+compile() { # ARCHITECTURE [RUSTFLAG...]
+    local target=${cpu[$1]}-unknown-linux-gnu
+    compiled=$built/$target/dist gcc=$staging/tools/bin/${cpu[$1]}-conda-linux-gnu
+    # Our RUSTFLAGS replace the builder's, which may select its own processor. jemalloc aborts if the kernel's pages are
+    # larger than it was built for, and kernels for arm64 use up to 64 KiB. The C libraries are hardened as Debian's are.
+    env TROUPE_COMMIT="$commit" RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo ${*:2}" \
+        AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16 "CC_${target//-/_}=$gcc-gcc" "AR_${target//-/_}=$gcc-ar" \
+        "CFLAGS_${target//-/_}=-fstack-protector-strong -D_FORTIFY_SOURCE=2" \
+        cargo build --profile dist --locked --target "$target" --config "target.$target.linker='$gcc-gcc'"
+    [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
+}
+
+# Part of `programs`: records which code the benchmark runs. All other code is optimised for size, so it runs every call,
+# on one node and on three, and also fills a node and makes backups.
+train() {
+    # The benchmark kills its nodes. With %c and these counters, they keep their counts in a mapped file.
+    compile "$host" "-Cprofile-generate=$staging/counts/%c" -Cllvm-args=-runtime-counter-relocation
+    rm -rf "$staging/counts"
+    cargo test --workspace --locked --bench gateway -- --program "$compiled/troupe" --no-disk-probe --cluster 3 \
+        --only read,insert,create,set,random,batch,scatter,range,poll-item,poll-range,counter,queue,refill,backup \
+        --seconds 0.5 --rounds 1 --partitions 200 --claimed 1000 --span 1 --rest 1 \
+        --refill-items 20000 --backup-items 20000 --partition-items 100 >/dev/null
+    "$staging/llvm/bin/llvm-profdata" merge --output "$staging/troupe.profdata" "$staging"/counts/*.profraw
+}
+
+# Fails if Rust lacks the profiler's runtime, or conda-forge the tools of Rust's LLVM.
+install_profiler() {
+    local llvm
+    llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    compgen -G "$(rustc --print target-libdir)/libprofiler_builtins-*" >/dev/null || return
+    compgen -G "$staging/llvm/conda-meta/llvm-tools-$llvm.*" >/dev/null \
+        || micromamba create --quiet --yes --prefix "$staging/llvm" --channel conda-forge "llvm-tools=$llvm"
 }
 
 # Those that Rust has a standard library for.
