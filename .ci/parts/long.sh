@@ -50,6 +50,8 @@ torture() {
     local condition
     for condition in distant triangle thin-uplink slow-flush wrong-clock; do
         TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_SECONDS=30 run_torture "faults under $condition" keeps_its_promises
+        TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_MODE=takeover TROUPE_TEST_TIMED=1 \
+            run_torture "takeovers under $condition" keeps_its_promises
     done
 }
 

@@ -5,7 +5,7 @@
 //! `TROUPE_TORTURE_CONDITION` (a standing condition), `TROUPE_TORTURE_NODES` (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
 //! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line for the nodes'
 //! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`, `many` runs, a `soak`, what distance costs (`latency`), the
-//! `table` of a report, `power` cuts at each flush, an `upgrade`, or a `race` of conditional writes, transactions and takes.
+//! `table` of a report, `power` cuts at each flush, an `upgrade`, the time of a `takeover`, or a `race` of conditional writes, transactions and takes.
 //! See `docs/design/reliability.md`.
 
 #![cfg(target_os = "linux")]
@@ -35,6 +35,7 @@ mod service;
 mod soak;
 mod standing;
 mod table;
+mod takeover;
 mod upgrade;
 mod volatile;
 
@@ -77,10 +78,13 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
         "power" => power::run(),
         "race" => race::run(),
         "soak" => soak::run(),
+        "takeover" => takeover::run(),
         "upgrade" => upgrade::run(),
         "latency" => latency::run(),
         other => {
-            panic!("there is no mode `{other}`: backups, many, power, race, soak, latency, table, upgrade")
+            panic!(
+                "there is no mode `{other}`: backups, many, power, race, soak, latency, table, takeover, upgrade"
+            )
         }
     }
 }

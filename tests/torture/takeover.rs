@@ -1,0 +1,121 @@
+//! How long one fault stops the transactions of the nodes that still reach a majority, under a standing condition.
+
+use crate::arena::{Arena, Plan};
+use crate::caller::{Caller, Findings, call};
+use crate::driver::keep_logs;
+use crate::faults::named;
+use crate::history::Outcome;
+use crate::number;
+use crate::service::Service;
+use crate::standing::StandingCondition;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+use troupe_harness::promised;
+
+const NODES: usize = 3;
+
+/// Enough that each node leads some.
+const PARTITIONS: usize = 12;
+
+/// The promise, beside five calm transactions.
+const GAP_MAX: Duration = Duration::from_secs(5);
+
+const CLIENT_REST: Duration = Duration::from_millis(100);
+
+/// How long the clients are watched before a fault, and after its end.
+const CALM: Duration = Duration::from_secs(2);
+
+pub(crate) fn run() {
+    let standing = StandingCondition::given();
+    let seed = number("SEED", 0);
+    let plan = Plan {
+        nodes: NODES,
+        seed,
+        has_small_disks: false,
+        has_volatile_disks: standing.flush_time().is_some(),
+        fakes_clocks: standing == StandingCondition::WrongClock,
+        extra: String::new(),
+        standing,
+    };
+    let mut arena = Arena::start(&plan, Arc::new(Service::new()), &Findings::default());
+    let mut rng = StdRng::seed_from_u64(seed);
+    // Each leader gets its ballot first.
+    gaps_during(&mut arena, None, false, |_| sleep(CALM));
+    let gaps = gaps_during(&mut arena, None, false, |_| sleep(CALM));
+    // A fault can leave no majority without the farthest site, so the slowest client counts.
+    let calm = gaps.into_iter().map(median).max().expect("there are clients");
+    let bound = GAP_MAX + 5 * calm;
+    for (name, at) in
+        ["stop", "kill", "hang", "cut-node"].into_iter().zip((0..NODES).cycle().skip(seed as usize % NODES))
+    {
+        let fault = named(name).expect("there is such a fault");
+        let gaps = gaps_during(&mut arena, Some(at), name != "stop", |arena| {
+            (fault.begin)(arena, at, &mut rng).expect("the fault strikes");
+            sleep(bound + CALM / 2);
+            (fault.end)(arena, at, &mut rng).expect("the fault ends");
+            arena.wait_until_whole().expect("the node returns");
+            sleep(CALM);
+        });
+        let gap = gaps.into_iter().flatten().max().expect("there are clients");
+        arena.say(&format!("{name} of node {at}: no success for {gap:.1?}, and {calm:.1?} when calm"));
+        if gap > promised(bound) {
+            arena.findings.add(format!("{name} of node {at} stopped transactions for more than {bound:.1?}"));
+        }
+    }
+    let violations = arena.findings.all();
+    if !violations.is_empty() {
+        keep_logs(&arena);
+    }
+    assert!(violations.is_empty(), "{} promises were broken", violations.len());
+}
+
+fn median(mut gaps: Vec<Duration>) -> Duration {
+    gaps.sort_unstable();
+    gaps[gaps.len() / 2]
+}
+
+/// Counts in each partition through each node but the `struck` one. Returns each client's waits for its next success.
+fn gaps_during(
+    arena: &mut Arena,
+    struck: Option<usize>,
+    allows_unknown: bool,
+    act: impl FnOnce(&mut Arena),
+) -> Vec<Vec<Duration>> {
+    let is_over = &AtomicBool::new(false);
+    scope(|scope| {
+        let mut clients = Vec::new();
+        for at in (0..NODES).filter(|at| Some(*at) != struck) {
+            for partition in 0..PARTITIONS {
+                let mut caller = Caller::new(arena.addrs(), &arena.credentials, &arena.findings, 0);
+                caller.allows_unknown = allows_unknown;
+                clients.push(scope.spawn(move || count(&mut caller, at, &format!("p{partition}"), is_over)));
+            }
+        }
+        // A panic must end the clients too.
+        let acted = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| act(arena)));
+        is_over.store(true, Ordering::Relaxed);
+        acted.expect("the fault is carried out");
+        clients.into_iter().map(|client| client.join().expect("a client does not panic")).collect()
+    })
+}
+
+/// The requests have no ids, so a client cannot find out an unknown outcome by repeating them.
+fn count(caller: &mut Caller, at: usize, partition: &str, is_over: &AtomicBool) -> Vec<Duration> {
+    let request = call("POST", partition, &[("transact", "")]).with_body(r#"{"ops":[{"sk":"n","add":1}]}"#);
+    let mut gaps = Vec::new();
+    let mut since = Instant::now();
+    while !is_over.load(Ordering::Relaxed) {
+        let answer = caller.call(caller.addrs[at], request.clone());
+        if caller.outcome(&format!("{partition} at node {at}"), answer.as_ref()) == Outcome::Done {
+            gaps.push(since.elapsed());
+            since = Instant::now() + CLIENT_REST;
+        }
+        sleep(CLIENT_REST);
+    }
+    gaps.push(since.elapsed());
+    gaps
+}
