@@ -2,8 +2,9 @@
 
 use crate::health::wait_until_ready;
 use crate::stalled_disk::start_with_a_disk_that_stalls;
+use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
-use troupe_harness::{Client, Cluster, Connection, Home, wait_until};
+use troupe_harness::{Client, Cluster, Connection, Home, now_s, wait_until};
 
 /// Enough partitions that each node leads some.
 const PARTITIONS: usize = 12;
@@ -18,6 +19,17 @@ fn pass_jobs(client: &Client, queue: &str) {
             .call(client.request("POST", Some(&partition), &[("take", "")]).with_body("{}"))
             .expect(200);
         assert_eq!(taken.json()["items"][0]["sk"], "job");
+    }
+}
+
+/// Leaves an outcome at the leader of each partition.
+fn count_with_ids(client: &Client) {
+    for partition in (0..PARTITIONS).map(|number| format!("counter {number}")) {
+        let id = format!("{}-{:024}", now_s() * 1000, rand::random::<u64>());
+        let body = json!({ "id": id, "ops": [{ "sk": "n", "add": 1 }] }).to_string();
+        client
+            .call(client.request("POST", Some(&partition), &[("transact", "")]).with_body(body))
+            .expect(200);
     }
 }
 
@@ -46,7 +58,7 @@ fn a_rolling_restart_leaves_no_outcome_unknown_and_loses_no_job() {
 }
 
 #[test]
-fn transactions_go_on_when_the_only_leader_zone_is_lost() {
+fn a_leader_zone_leads_all_transactions_and_they_go_on_when_it_is_lost() {
     let mut cluster = Cluster::start(3);
     let id = cluster.command(2, &["node", "id", "--quiet"]);
     cluster.command(0, &["layout", "assign", &id[..64], "--zone", "near"]);
@@ -54,7 +66,14 @@ fn transactions_go_on_when_the_only_leader_zone_is_lost() {
     cluster.command(0, &["layout", "config", "--leader-zones", "near"]);
     cluster.apply();
     assert!(cluster.command(0, &["layout", "show"]).contains("Transactions are led from near."));
-    pass_jobs(&cluster.client(0), "queue");
+    wait_until("only the node in that zone decides", || {
+        let recorded = || [0, 1, 2].map(|at| cluster.gauge(at, "outcome_bytes"));
+        let before = recorded();
+        count_with_ids(&cluster.client(0));
+        let after = recorded();
+        let leads = after[..2] == before[..2] && after[2] > before[2];
+        if leads { Ok(()) } else { Err(format!("outcomes grew from {before:?} to {after:?}")) }
+    });
     cluster.stop(2);
     pass_jobs(&cluster.client(0), "queue");
     let staged = cluster.command(0, &["layout", "config", "--leader-zones", "all"]);
