@@ -181,7 +181,7 @@ PAGES["scale"] = "scale.md"
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"only these of: {', '.join(PAGES)}")
-    parser.add_argument("--program", type=Path, help="this `troupe`, with `k2v-cli` beside it, instead of a `dist` build")
+    parser.add_argument("--program", type=Path, help="this `troupe`, with `k2v-cli` beside it, instead of a release's")
     parser.add_argument(
         "--benchmarks",
         type=Path,
@@ -202,9 +202,9 @@ def parse_options():
 
 
 def build_program():
-    """`cargo bench` builds a `troupe` too, but with the features that tests need."""
-    subprocess.run(["cargo", "build", "--locked", "--profile", "dist"], cwd=ROOT, check=True)
-    return BUILT / "dist/troupe"
+    """The program of a release. `cargo bench` builds a `troupe` too, but without a profile and with the features of tests."""
+    subprocess.run([ROOT / "deploy/release.sh", "programs"], check=True)
+    return BUILT / "staging" / subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip() / "troupe"
 
 
 def build_benchmarks():
