@@ -294,10 +294,15 @@ impl IncarnationCore {
                 effects.push(Effect::Send { to: from, message });
             }
             Entry::Occupied(mut heard) => {
-                // A new incarnation has dropped the reports of its peers.
-                self.reported.take_if(|_| heard.get().incarnation != report.incarnation);
+                let is_new_incarnation = heard.get().incarnation != report.incarnation;
                 heard.insert(report);
                 self.has_unsaved_reports = true;
+                if is_new_incarnation {
+                    // It has dropped the reports of its peers.
+                    self.reported = None;
+                    // It may be a clone, and then only this record tells the original that it lacks writes.
+                    self.save(effects);
+                }
             }
             Entry::Vacant(place) if known < MEMBERS_MAX => {
                 self.reported = None;
@@ -386,6 +391,8 @@ impl IncarnationCore {
         self.is_state_durable = true;
         // An empty disk has no layout. Until the node receives one it has no shards, and recovery would end at once.
         if !self.replicas.is_empty() && std::mem::take(&mut self.is_recovery_pending) {
+            // A recovery can end before the next tick, and the peers must know the new incarnation before it votes.
+            self.send_heartbeats(effects);
             effects.push(Effect::Recover);
         }
     }

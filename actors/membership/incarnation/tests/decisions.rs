@@ -75,6 +75,26 @@ fn a_node_whose_disk_went_back_votes_neither_before_the_replies_nor_after_them()
     assert_eq!(votes(Some(Mutation::LaterCommitIgnored)), (false, true));
 }
 
+/// Regression: a clone recovered and acknowledged a write before its next heartbeat. The peer that was restarted then could
+/// not tell the original, and the two denied the write.
+#[test]
+fn a_new_incarnation_is_announced_before_its_recovery_and_saved_at_once_by_the_peer() {
+    let mut clone = started(10);
+    clone.step(&stores(10), Event::LinkUp(B));
+    clone.step(&stores(10), answer(B, Some(report(INCARNATION, 11))));
+    let announced = CommitReport { boot: 2, ..report(clone.state().incarnation, 10) };
+    let message = Message::Heartbeat(announced.clone());
+    let effects = clone.step(&stores(10), Event::Saved);
+    assert_eq!(effects, [Effect::Send { to: B, message: message.clone() }, Effect::Recover]);
+
+    let mut peer = started(10);
+    let of_original = Message::Heartbeat(report(INCARNATION, 11));
+    assert_eq!(peer.step(&stores(10), Event::Received { from: C, message: of_original }), []);
+    let effects = peer.step(&stores(10), Event::Received { from: C, message });
+    assert_eq!(effects, [Effect::Save(peer.state().clone())]);
+    assert_eq!(peer.state().heard[&C], announced);
+}
+
 #[test]
 fn both_answers_of_two_peers_settle_it_at_once() {
     let mut core = started(10);
