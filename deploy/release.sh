@@ -179,10 +179,10 @@ compile() { # ARCHITECTURE [RUSTFLAG...]
 # Part of `programs`: records which code the benchmark runs. All other code is optimised for size, so it runs every call,
 # on one node and on three, and also fills a node and makes backups.
 train() {
-    # The benchmark kills its nodes. With %c and these counters, they keep their counts in a mapped file.
-    compile "$host" "-Cprofile-generate=$staging/counts/%c" -Cllvm-args=-runtime-counter-relocation
+    compile "$host" -Cprofile-generate
     rm -rf "$staging/counts"
-    cargo test --workspace --locked --bench gateway -- --program "$compiled/troupe" --no-disk-probe --cluster 3 \
+    LLVM_PROFILE_FILE=$staging/counts/%m.profraw cargo test --workspace --locked --bench gateway -- \
+        --program "$compiled/troupe" --no-disk-probe --cluster 3 \
         --only read,insert,create,set,random,batch,scatter,range,poll-item,poll-range,counter,queue,refill,backup \
         --seconds 0.5 --rounds 1 --partitions 200 --claimed 1000 --span 1 --rest 1 \
         --refill-items 20000 --backup-items 20000 --partition-items 100 >/dev/null

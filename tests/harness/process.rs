@@ -91,6 +91,11 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        // A program that is built with counters writes them as it exits.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() && self.has_ended().is_none() {
+            self.terminate();
+            poll(TIMEOUT, PAUSE, || self.has_ended());
+        }
         self.kill();
     }
 }
