@@ -261,7 +261,8 @@ fn a_heartbeat_that_contradicts_an_earlier_one_is_rejected() {
     let message = Message::Contradiction(report(INCARNATION, 30));
     assert_eq!(effects, [Effect::Send { to: B, message }]);
     let next = IncarnationId { number: INCARNATION.number + 1, id: 3 };
-    assert_eq!(core.step(&stores(10), heartbeat(report(next, 29))), [], "a new incarnation may have less");
+    let effects = core.step(&stores(10), heartbeat(report(next, 29)));
+    assert_eq!(effects, [Effect::Save(core.state().clone())], "a new incarnation may have less");
     assert_eq!(core.state().heard[&B], report(next, 29));
 }
 
