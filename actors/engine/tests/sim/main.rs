@@ -57,6 +57,9 @@ const FIXED_SEEDS: [u64; 2] = [1_000, 50];
 const FIXED_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 10];
 const FIXED_SEEDS_OF_CONDITIONAL_WRITES: [u64; 2] = [100, 6];
 
+/// A whole series goes on to this multiple of its length, until it has reached every situation.
+const SERIES_EXTENSION_MAX: u64 = 10;
+
 /// Seeds of clusters that found a bug.
 const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     // A writer id was closed while another replica was about to store a value of it, which a reader then saw vanish.
@@ -173,6 +176,13 @@ fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
         assert_eq!(outcome.trace.hash(), again.trace.hash(), "seed {seed} gave two different runs");
         assert!(hashes.insert(outcome.trace.hash()), "seed {seed} gave the same run as an earlier seed");
         coverage.add(seed, &outcome.reached);
+    }
+    // Any change of the cores moves the seeds, and the rarest situations then lie beyond the series.
+    for seed in whole..whole * SERIES_EXTENSION_MAX {
+        if seeds < whole || coverage.check().is_ok() {
+            break;
+        }
+        coverage.add(seed, &check(simulation, seed, &shape).reached);
     }
     println!("{coverage}");
     if seeds == whole {
