@@ -13,7 +13,7 @@ pub(crate) struct Follower {
     pub(crate) marker: Option<SeenMarker>,
     /// For each item, the last state that the follower received.
     pub(crate) view: [Writes; ITEM_COUNT],
-    /// For each item, every write that the follower ever received.
+    /// For each item, every write that the follower ever received, or that a restore has brought back.
     pub(crate) seen: [Writes; ITEM_COUNT],
     /// Items that a restore rolled back. The follower's copy of such an item may differ until the next write to it.
     pub(crate) excused: [bool; ITEM_COUNT],

@@ -60,6 +60,9 @@ const FIXED_SEEDS_OF_CONDITIONAL_WRITES: [u64; 2] = [100, 6];
 /// A whole series goes on to this multiple of its length, until it has reached every situation.
 const SERIES_EXTENSION_MAX: u64 = 10;
 
+/// A restore brought back an older write. The oracle expected a poll to return it before the next write was acknowledged.
+const KEPT_SEED_OF_A_NODE: u64 = 16_457_560_910_562_178_303;
+
 /// Seeds of clusters that found a bug.
 const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     // A writer id was closed while another replica was about to store a value of it, which a reader then saw vanish.
@@ -206,6 +209,7 @@ fn the_fixed_seeds_take_the_shortcuts_of_polls_and_comparisons() {
 
 #[test]
 fn the_seeds_that_found_a_bug_keep_every_promise() {
+    check(NODE, KEPT_SEED_OF_A_NODE, &Shape::whole());
     KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
     KEPT_SEEDS_OF_ANY_FACTOR.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::whole()));
 }

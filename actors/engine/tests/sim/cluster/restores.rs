@@ -58,6 +58,10 @@ impl Cluster {
             });
             self.promises.reset(at, after.of(at).live());
             self.excuse_followers(at, true);
+            // What a restore brings back reaches a follower only with the next write, once that is acknowledged.
+            for follower in self.clients.iter_mut().filter_map(|client| client.follower.as_mut()) {
+                follower.seen[at.0].extend(&after.of(at).live());
+            }
         }
         for id in opened.last {
             if !self.oracle.ever_held.contains(id) {
