@@ -176,8 +176,8 @@ compile() { # ARCHITECTURE [RUSTFLAG...]
     [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
 }
 
-# Part of `programs`: records which code the benchmark runs. All other code is optimised for size, so it runs every call,
-# on one node and on three, and also fills a node and makes backups.
+# Part of `programs`: records which code the benchmark runs. All other code is optimised for size, so the benchmark
+# runs the common calls on one node and on three, and also fills a node and makes backups.
 train() {
     compile "$host" -Cprofile-generate
     rm -rf "$staging/counts"
