@@ -463,8 +463,8 @@ pub const READ_REPAIR_TIMEOUT_MS: u64 = 2_000;
 
 // ---- Control plane ----
 
-/// How long a node keeps serving without contact to a majority of the nodes with a role, in milliseconds. A deleted
-/// access key can stay valid this long on a partitioned node. Beyond it: 503 for every request.
+/// How long a node in the mode `consistent` keeps serving without contact to a majority of the nodes with a role, in
+/// milliseconds. A deleted access key can stay valid this long on a partitioned node. Beyond it: 503 for every request.
 pub const CUT_OFF_AFTER_MS: u64 = 60_000;
 
 /// How long the new nodes of a layout change may be out of contact before the voters withdraw the change, in
