@@ -1,6 +1,6 @@
 //! Mutations: bugs that tests switch on deliberately, to prove that the simulators detect them.
 //!
-//! A core calls [`is_on`] at the place of each bug. Only this crate's tests enable the feature `mutations`. Without it
+//! A core calls [`is_on`] at the place of each bug. Only tests enable the feature `mutations`. Without it
 //! `is_on` is the constant `false`, and the compiler removes the branch.
 
 macro_rules! mutations {

@@ -19,7 +19,7 @@
 //! * **Every node replies in every state**, so that a cluster that restarts after a power cut does not wait for itself.
 //!
 //! Detection assumes that enough replicas recorded the later commit for every majority of replies to include one of
-//! them. Peers receive a report at each start and then every second, and save it shortly afterwards.
+//! them. Peers receive a report at each start and within a second of each change, and save it shortly afterwards.
 
 pub mod actor;
 mod core;
