@@ -37,7 +37,11 @@ fn each_link_has_its_round_trip_and_its_bytes() {
         }
     }
     let status = cluster.command(0, &["status"]);
-    assert!(status.contains("Round trip") && status.matches(" ms ").count() == 2, "{status}");
+    assert!(status.contains("Round trip"), "{status}");
+    for (at, member) in cluster.members.iter().enumerate() {
+        let row = status.lines().find(|line| line.starts_with(&member.id[..16]));
+        assert_eq!(row.map(|row| row.contains(" ms ")), Some(at > 0), "{status}");
+    }
 }
 
 #[test]
