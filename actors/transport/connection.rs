@@ -247,8 +247,9 @@ impl<A> LinkProtocol<A> {
                 Ok(Some(Effect::Pinged { sent_us, cluster, condition }))
             }
             Head::Pong { sent_us, pings } => {
-                let sent = self.opened + Duration::from_micros(sent_us.min(self.micros(now)));
-                self.round_trip.pong(now.saturating_duration_since(sent));
+                if let Some(time_us) = self.micros(now).checked_sub(sent_us) {
+                    self.round_trip.pong(Duration::from_micros(time_us));
+                }
                 Ok(Some(Effect::Measured { sent_us, pings }))
             }
             Head::NotUnderstood { kind } => Ok(Some(Effect::NotUnderstood { kind })),
@@ -418,11 +419,16 @@ pub(crate) const LATE: RequestError = RequestError::NotSent(NotSent::QueueFull);
 /// The window of the percentile: an eighth of a second at a thousand requests per second.
 const ANSWERS: usize = 128;
 
+/// How many pongs the smoothed time of a new link takes to settle. A pong can be late but never early, and a peer that has
+/// just started is busy. So until then a faster pong replaces the estimate, instead of moving it by an eighth (RFC 6298).
+const SETTLING_PONGS: u8 = 8;
+
 /// The response times of one link.
 #[derive(Default)]
 pub(crate) struct RoundTrip {
     latest: Duration,
     smoothed_us: Option<u64>,
+    pongs: u8,
     answers_us: Vec<u32>,
     oldest: usize,
 }
@@ -432,8 +438,10 @@ impl RoundTrip {
     fn pong(&mut self, time: Duration) {
         self.latest = time;
         let time_us = micros(time);
+        self.pongs = self.pongs.saturating_add(1);
         self.smoothed_us = Some(match self.smoothed_us {
             None => time_us,
+            Some(smoothed_us) if self.pongs <= SETTLING_PONGS && time_us < smoothed_us => time_us,
             Some(smoothed_us) => (7 * smoothed_us + time_us) / 8,
         });
     }

@@ -382,7 +382,7 @@ fn a_pong_measures_the_round_trip_and_a_false_one_does_no_harm() {
         linked.receive(Head::Pong { sent_us: u64::MAX, pings: 1 }, b""),
         Ok(Some(Effect::Measured { sent_us: u64::MAX, pings: 1 }))
     );
-    assert_eq!(linked.connection.round_trip().smoothed_us(), Some(350));
+    assert_eq!(linked.connection.round_trip().smoothed_us(), Some(400));
 }
 
 #[test]
@@ -431,4 +431,16 @@ fn one_late_pong_moves_the_smoothed_time_by_an_eighth() {
     round_trip.pong(Duration::from_micros(800));
     round_trip.pong(Duration::from_micros(8800));
     assert_eq!(round_trip.smoothed_us(), Some(1800));
+}
+
+#[test]
+fn a_new_link_forgets_its_late_pongs_at_the_first_timely_one() {
+    let after_late_pongs = |count: u8| {
+        let mut round_trip = RoundTrip::default();
+        (0..count).for_each(|_| round_trip.pong(Duration::from_micros(47_000)));
+        round_trip.pong(Duration::from_micros(200));
+        round_trip.smoothed_us()
+    };
+    assert_eq!([1, SETTLING_PONGS - 1].map(after_late_pongs), [Some(200); 2]);
+    assert_eq!([SETTLING_PONGS, u8::MAX].map(after_late_pongs), [Some(41_150); 2]);
 }
