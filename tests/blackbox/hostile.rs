@@ -212,6 +212,33 @@ fn a_body_shorter_than_it_says_stores_nothing() {
     client.get(&pk, "sk").expect(404);
 }
 
+/// A proxy may see the end of such a body elsewhere, and so pass on a request that it has not seen (RFC 9112, section 11.2).
+#[test]
+fn a_chunked_body_with_an_ambiguous_end_stores_nothing() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = unique("ambiguous");
+    let is_stored = |sk: &str, end: &str| {
+        let put = client.put_request(&pk, sk, None, "x").with("transfer-encoding", "chunked");
+        let head = client.credentials.sign(put).head();
+        // A lenient parser takes the next request for trailers, and completes the body with it.
+        let rest = format!("1\r\nx\r\n{end}GET / HTTP/1.1\r\nhost: x\r\n\r\n");
+        let mut connection = Connection::open(node.addr).unwrap();
+        connection.send(&[&head, rest.as_bytes()].concat()).unwrap();
+        // A response or the end of the connection: the request is over.
+        let _ = connection.receive();
+        client.get(&pk, sk).status != 404
+    };
+    assert!(is_stored("well formed", "0;a=\"b\"\r\nc: d\r\n\r\n"));
+    let ambiguous = [
+        ("a bare line feed after the last chunk", "0\r\n\n"),
+        ("a bare line feed after a trailer", "0\r\nc: d\n\n"),
+        ("a line break within quotes", "0;a=\"\r\n\r\n"),
+    ];
+    let stored: Vec<_> = ambiguous.iter().filter(|(what, end)| is_stored(what, end)).collect();
+    assert!(stored.is_empty(), "{stored:?}");
+}
+
 #[test]
 fn a_body_longer_than_it_says_is_another_request_and_a_bad_one() {
     let node = shared_node();

@@ -15,7 +15,7 @@ use super::limits::{
 };
 use super::link::ClientLink;
 use super::registry::Registry;
-use super::request::{InProgress, ResponseBody, asks_to_close};
+use super::request::{InProgress, ResponseBody};
 use super::stream::Stream;
 use actix_http::error::PayloadError;
 use actix_http::header::HttpDate;
@@ -162,7 +162,7 @@ where
     let is_head = request.method() == Method::HEAD;
     let has_to_wait = request.headers().contains_key(EXPECT);
     let refusal = if has_to_wait { (services.check_expect)(&request).err() } else { None };
-    let mut answer = match refusal {
+    let answer = match refusal {
         Some(refusal) => refusal,
         None => {
             if has_to_wait {
@@ -178,7 +178,7 @@ where
             }
         }
     };
-    let asks_to_leave = asks_to_close(&mut answer);
+    let asks_to_leave = !answer.keep_alive();
     let delivery = match in_progress.account() {
         _ if is_head => Delivery::HeadOnly,
         Some(PROBES) => Delivery::BodyIfItFits,

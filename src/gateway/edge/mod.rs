@@ -1,6 +1,6 @@
 //! Client connections: sockets, deadlines and connection limits.
 //!
-//! actix-web handles HTTP on a connection, but has a deadline only for the first head. So each socket is wrapped in a
+//! actix-web handles HTTP on a connection, but has no deadline for a body or a response. So each socket is wrapped in a
 //! `stream`, which tracks its phase in a `connection` core and closes when a deadline passes:
 //!
 //! ```text

@@ -112,7 +112,7 @@ impl InProgress {
     /// Sends the response in pieces, and ends the request with the last. With HTTP/1.1 the response closes the
     /// connection if the start of the next head cannot be found.
     pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<ResponseBody> {
-        let is_last = self.is_last || asks_to_close(&mut response);
+        let is_last = self.is_last || !response.keep_alive();
         if self.reporter.link.answer(self.reporter.number, is_last, Instant::now()) {
             response.head_mut().set_connection_type(ConnectionType::Close);
         }
@@ -128,13 +128,6 @@ impl Drop for InProgress {
     fn drop(&mut self) {
         self.reporter.link.end(self.reporter.number, Instant::now());
     }
-}
-
-/// Whether the application has marked its response as the last of the connection.
-pub(super) fn asks_to_close(response: &mut Response<BoxBody>) -> bool {
-    // actix reuses heads, and leaves them the version of their last client. That of HTTP/1.0 would imply a close.
-    response.head_mut().version = Version::HTTP_11;
-    !response.keep_alive()
 }
 
 /// The length of the body; `None` if it is chunked. An upgrade request has only the body that its headers announce.

@@ -276,7 +276,7 @@ where
             let stopping = stopping.clone();
             async move { stopping.notified().await }
         })
-        // The registry enforces both deadlines. actix would time only the first head of a connection.
+        // The registry enforces both deadlines, without a timer for each request.
         .keep_alive(KeepAlive::Os)
         .client_request_timeout(Duration::ZERO)
         .client_disconnect_timeout(LEFTOVER_TIMEOUT)
