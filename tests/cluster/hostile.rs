@@ -10,7 +10,7 @@ use troupe_harness::{Cluster, RPC_SECRET};
 /// How much a node's memory may grow during these attacks.
 const GROWTH_KIB_MAX: u64 = 32 << 10;
 
-/// The frame kinds that these tests use, see `actors/transport/frame.rs`.
+/// The frame kinds that these tests use, see `actors/transport/frame/mod.rs`.
 const HELLO: u8 = 0;
 const GOODBYE: u8 = 1;
 const REQUEST: u8 = 2;

@@ -19,7 +19,7 @@ use troupe_transport::{Refusal, Subsystem};
 /// The partition key and the sort key of the item that is forged.
 pub(crate) const FORGED: &str = "forged";
 
-/// Kinds of frames, see `actors/transport/frame.rs`.
+/// Kinds of frames, see `actors/transport/frame/mod.rs`.
 const REQUEST: u8 = 2;
 const ANSWER: u8 = 3;
 const REFUSED: u8 = 4;

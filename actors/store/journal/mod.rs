@@ -21,7 +21,7 @@
 //! * *opening*: how often the environment had been opened. A record lost in a crash leaves its sequence to a record of
 //!   a later opening, and this number tells the two apart;
 //! * *durable*: the last sequence known to be synced when the record was written. It distinguishes a crash from
-//!   corruption (`recovery.rs`).
+//!   corruption (`recovery`).
 
 pub mod disk;
 mod header;

@@ -2,9 +2,8 @@
 
 use crate::source::Source;
 
-/// Names of files that may do IO; a path here speaks for the folder of the same name as well.
-const SHELLS: &[&str] =
-    &["/actor.rs", "/clock.rs", "/store/lmdb.rs", "/store/lmdb/", "/transport/tcp.rs", "/transport/tcp/"];
+/// Names of the files and folders that may do IO.
+const SHELLS: &[&str] = &["/actor.rs", "/clock.rs", "/store/lmdb/", "/transport/tcp/"];
 
 /// Beyond the design's list: path and why.
 const ADDITIONS: &[(&str, &str)] = &[
@@ -69,7 +68,7 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
         return Vec::new();
     }
     let code = spelled_out(source.production_code());
-    let complaint = "a core does no IO: move it to a shell (`actor.rs`, `clock.rs`, `store/lmdb.rs`)";
+    let complaint = "a core does no IO: move it to a shell (`actor.rs`, `clock.rs`, `store/lmdb/`)";
     let may_name_actors = ACTORS_NAMED.iter().any(|name| source.path.ends_with(name));
     let actors = ACTORS.iter().filter(|_| !may_name_actors);
     IO.iter().chain(actors).flat_map(|needle| source.complaints_at(&code, needle, complaint)).collect()
@@ -115,8 +114,8 @@ fn io_in_a_shell_and_words_about_io_are_not_found() {
     use crate::check;
     check(rule, "actors/shard/actor.rs", "use actix::Actor; impl Actor for A {} std::thread::spawn(f)", 0);
     check(rule, "actors/shard/handle.rs", "use actix::Addr;", 0);
-    check(rule, "actors/store/lmdb.rs", "use heed::Env; use std::fs;", 0);
-    check(rule, "actors/store/lmdb/tree.rs", "use heed::Env; use std::fs;", 0);
+    check(rule, "actors/store/lmdb/mod.rs", "use heed::Env; use std::fs;", 0);
+    check(rule, "actors/store/lmdb/tree/mod.rs", "use heed::Env; use std::fs;", 0);
     check(rule, "actors/shard/core.rs", "// std::fs\n//! heed\nuse std::time::Instant;", 0);
     check(rule, "actors/shard/core.rs", "#[cfg(test)]\nmod tests { use std::fs; }", 0);
     check(rule, "src/cli/main.rs", "use std::fs;", 0);

@@ -5,7 +5,7 @@ use crate::source::Source;
 const UNFINISHED: &[&str] = &["todo!", "unimplemented!", "dbg!"];
 
 /// The modules that may hold `unsafe`: opening an LMDB environment is.
-const UNSAFE_ALLOWED: &[&str] = &["actors/store/lmdb.rs", "actors/store/lmdb/"];
+const UNSAFE_ALLOWED: &[&str] = &["actors/store/lmdb/"];
 
 pub(crate) fn rule(source: &Source) -> Vec<String> {
     let mut complaints = Vec::new();

@@ -20,7 +20,7 @@ struct Call {
 }
 
 fn calls() -> Vec<Call> {
-    let lines = include_str!("recorded/calls.jsonl").lines();
+    let lines = include_str!("calls.jsonl").lines();
     lines.map(|line| serde_json::from_str(line).expect("a recorded call")).collect()
 }
 
@@ -149,7 +149,7 @@ fn every_deviation_is_of_a_recorded_call_and_documented() {
     let calls = calls();
     for deviation in DEVIATIONS {
         assert!(calls.iter().any(|call| call.args == deviation.args), "{:?}", deviation.args);
-        let guide = include_str!("../../client/rust/README.md");
+        let guide = include_str!("../../../client/rust/README.md");
         assert!(guide.contains(deviation.reason), "client/rust/README.md does not say: {}", deviation.reason);
     }
 }
