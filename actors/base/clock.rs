@@ -10,8 +10,7 @@ pub struct WallMs(pub u64);
 /// Reads the wall clock. A clock set before 1970 reads as 0: dot times stay monotone without it.
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
 pub fn wall_now() -> WallMs {
-    #[cfg(feature = "mutations")]
-    if let Some((wall, began)) = SIMULATED.get() {
+    if let Some((wall, began)) = simulated() {
         return WallMs(wall.0.saturating_add(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)));
     }
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
@@ -21,21 +20,26 @@ pub fn wall_now() -> WallMs {
 /// Reads the monotone clock, for durations.
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the monotone clock")]
 pub fn monotonic_now() -> Instant {
-    #[cfg(feature = "mutations")]
-    if SIMULATED.get().is_some() {
+    if simulated().is_some() {
         return tokio::time::Instant::now().into_std();
     }
     Instant::now()
 }
 
-#[cfg(feature = "mutations")]
+fn simulated() -> Option<(WallMs, tokio::time::Instant)> {
+    if cfg!(debug_assertions) { SIMULATED.get() } else { None }
+}
+
 thread_local! {
     /// The wall time and Tokio's time at the call of [`simulate_clocks`].
     static SIMULATED: std::cell::Cell<Option<(WallMs, tokio::time::Instant)>> = const { std::cell::Cell::new(None) };
 }
 
 /// Makes both clocks of this thread follow Tokio's time, which a test can pause. The wall clock starts at `wall`.
-#[cfg(feature = "mutations")]
+///
+/// # Panics
+/// In a build without debug assertions.
 pub fn simulate_clocks(wall: WallMs) {
     SIMULATED.set(Some((wall, tokio::time::Instant::now())));
+    assert!(simulated().is_some(), "simulated clocks need `--profile checked` or a debug build");
 }

@@ -3,7 +3,10 @@
 //! A core calls [`reach`] or [`reach_if`] at the line where a situation occurs. The simulator does the same for situations that no
 //! single core can see. It adds up the counts of its fixed seeds, and fails if one is zero (`docs/design/simulator.md`).
 //!
-//! Counting changes no state of a core and draws no random number. Without the feature `mutations` both functions are empty.
+//! Counting changes no state of a core and draws no random number. Without debug assertions both functions are empty.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 macro_rules! situations {
     (
@@ -171,32 +174,19 @@ pub fn reach(situation: Situation) {
     reach_if(situation, || true);
 }
 
-/// Counts one occurrence of `situation` if `condition` holds. Without the feature `mutations` the condition is not evaluated.
-#[cfg(not(feature = "mutations"))]
+/// Counts one occurrence of `situation` on this thread if `condition` holds.
 #[inline(always)]
-pub fn reach_if(_situation: Situation, _condition: impl Fn() -> bool) {}
-
-#[cfg(feature = "mutations")]
-mod counts {
-    use super::Situation;
-    use std::cell::RefCell;
-    use std::collections::BTreeMap;
-
-    thread_local! {
-        static COUNTS: RefCell<BTreeMap<Situation, u64>> = const { RefCell::new(BTreeMap::new()) };
-    }
-
-    /// Counts one occurrence of `situation` on this thread if `condition` holds.
-    pub fn reach_if(situation: Situation, condition: impl Fn() -> bool) {
-        if condition() {
-            COUNTS.with_borrow_mut(|counts| *counts.entry(situation).or_default() += 1);
-        }
-    }
-
-    /// Returns how often each situation occurred on this thread since the last call.
-    pub fn take_counts() -> BTreeMap<Situation, u64> {
-        COUNTS.take()
+pub fn reach_if(situation: Situation, condition: impl Fn() -> bool) {
+    if cfg!(debug_assertions) && condition() {
+        COUNTS.with_borrow_mut(|counts| *counts.entry(situation).or_default() += 1);
     }
 }
-#[cfg(feature = "mutations")]
-pub use counts::{reach_if, take_counts};
+
+/// Returns how often each situation occurred on this thread since the last call.
+pub fn take_counts() -> BTreeMap<Situation, u64> {
+    COUNTS.take()
+}
+
+thread_local! {
+    static COUNTS: RefCell<BTreeMap<Situation, u64>> = const { RefCell::new(BTreeMap::new()) };
+}

@@ -1,7 +1,9 @@
 //! Mutations: bugs that tests switch on deliberately, to prove that the simulators detect them.
 //!
-//! A core calls [`is_on`] at the place of each bug. Only tests enable the feature `mutations`. Without it
+//! A core calls [`is_on`] at the place of each bug. Only tests call [`turn_on`]. Without debug assertions
 //! `is_on` is the constant `false`, and the compiler removes the branch.
+
+use std::cell::Cell;
 
 macro_rules! mutations {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -390,37 +392,24 @@ impl Mutation {
     ];
 }
 
-#[cfg(feature = "mutations")]
-mod switch {
-    use super::Mutation;
-    use std::cell::Cell;
-
-    thread_local! {
-        static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
-    }
-
-    /// Whether the mutation is enabled on this thread.
-    pub fn is_on(mutation: Mutation) -> bool {
-        ON.get() == Some(mutation)
-    }
-
-    /// Enables one mutation on this thread, or none.
-    pub fn turn_on(mutation: Option<Mutation>) {
-        ON.set(mutation);
-    }
-}
-#[cfg(feature = "mutations")]
-pub use switch::{is_on, turn_on};
-
-/// Accepts only `None`: this build lacks the feature `mutations`.
-#[cfg(not(feature = "mutations"))]
-pub fn turn_on(mutation: Option<Mutation>) {
-    assert!(mutation.is_none(), "{mutation:?} takes a build with the feature `mutations`");
+thread_local! {
+    static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
 }
 
-/// Always `false`: this build lacks the feature `mutations`.
-#[cfg(not(feature = "mutations"))]
+/// Whether the mutation is enabled on this thread.
 #[inline(always)]
-pub const fn is_on(_: Mutation) -> bool {
-    false
+pub fn is_on(mutation: Mutation) -> bool {
+    cfg!(debug_assertions) && ON.get() == Some(mutation)
+}
+
+/// Enables one mutation on this thread, or none.
+///
+/// # Panics
+/// With a mutation, in a build without debug assertions.
+pub fn turn_on(mutation: Option<Mutation>) {
+    assert!(
+        cfg!(debug_assertions) || mutation.is_none(),
+        "mutations need `--profile checked` or a debug build"
+    );
+    ON.set(mutation);
 }

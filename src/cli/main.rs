@@ -2,14 +2,14 @@
 
 use git_version::git_version;
 use std::process::ExitCode;
-use tikv_jemallocator::Jemalloc;
 use troupe_admin::Program;
 
 /// Returns free memory to the system: a background thread releases pages that were unused for ten seconds, even in an
 /// idle process. The C library's allocator keeps everything below the last used block of each heap, so a node stayed at
 /// its peak size.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     // The variable is for a source tree without its history.
