@@ -8,7 +8,10 @@
 //! | [`no_peers`] | the sockets of a node that is alone |
 //!
 //! The contracts in `actors/engine/tests/store` and `actors/engine/tests/transport` check that each behaves like the real one.
+//!
+//! [`effort`] decides how much an open-ended test tries.
 
+pub mod effort;
 pub mod layouts;
 pub mod network;
 pub mod no_peers;
