@@ -6,6 +6,7 @@ mod golden;
 mod histories;
 mod laws;
 mod lost_disks;
+mod lost_promises;
 mod messages;
 mod newcomers;
 mod ordering;

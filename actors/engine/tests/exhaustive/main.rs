@@ -5,9 +5,6 @@
 //! image. In each state it reads every read quorum of voting replicas: any two of three or four, and each one of two.
 //! The simulator covers what lies beyond the bounds.
 
-#[path = "../effort/mod.rs"]
-mod effort;
-
 mod cluster;
 mod conditional;
 mod decree;
@@ -15,10 +12,10 @@ mod promises;
 mod search;
 mod step;
 
-use effort::tried;
 use search::search;
 use step::{Bounds, Step};
 use troupe_base::mutation::Mutation;
+use troupe_test_kit::effort::tried;
 
 /// The start and bounds of a search, and the mutations that it must catch.
 struct Scenario {

@@ -1,7 +1,7 @@
 //! The steps that are possible in a state.
 
 use crate::cluster::Cluster;
-use crate::effort::tried;
+use troupe_test_kit::effort::tried;
 
 /// The steps that a short test run leaves out. Each step makes a search about three times as long.
 pub(crate) const STEPS_LEFT_OUT: usize = 2;

@@ -1,12 +1,12 @@
 //! Runs in which stores record deleted runs, and replicas omit tombstones from the pages of ranges.
 
 use crate::cluster::invariants::pages::JOINED;
-use crate::effort::tried;
 use crate::invariants::pages;
 use crate::shape::Shape;
 use crate::simulation::{CLUSTER, NODE};
 use crate::{MUTATION_SEEDS_MAX, catch, check};
 use troupe_base::mutation::Mutation;
+use troupe_test_kit::effort::tried;
 
 fn shape() -> Shape {
     Shape { has_deleted_runs: true, ..Shape::whole() }

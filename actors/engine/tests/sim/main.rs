@@ -3,10 +3,7 @@
 //!
 //! The same seed gives the same run, to the last message. A failure prints its seed and the command that replays it (`replay.rs`).
 //!
-//! `TROUPE_SIM_SECONDS` is the time budget for fresh seeds. A debug build tries fewer fixed seeds and mutations: see `effort`.
-
-#[path = "../effort/mod.rs"]
-mod effort;
+//! `TROUPE_SIM_SECONDS` is the time budget for fresh seeds. A debug build tries fewer fixed seeds and mutations: see `tests/kit/effort.rs`.
 
 mod bank;
 mod cluster;
@@ -38,7 +35,6 @@ mod trace;
 mod tree;
 
 use coverage::Coverage;
-use effort::tried;
 use minimise::minimise;
 use mutations::{
     OF_A_CLUSTER, OF_A_NODE, OF_CONDITIONAL_WRITES, RARE_IN_A_CLUSTER, SLOW_IN_A_CLUSTER, SLOW_IN_A_NODE,
@@ -51,6 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::mutation::Mutation;
+use troupe_test_kit::effort::tried;
 
 /// The number of fixed seeds in a whole and in a short test run. A run of a cluster takes longer than a run of one node.
 const FIXED_SEEDS: [u64; 2] = [1_000, 50];

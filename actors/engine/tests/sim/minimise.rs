@@ -1,9 +1,9 @@
 //! Shrinks a run that breaks an invariant.
 
-use crate::effort::tried;
 use crate::shape::Shape;
 use crate::simulation::Simulation;
 use troupe_base::mutation::Mutation;
+use troupe_test_kit::effort::tried;
 
 /// The number of seeds to try for each smaller shape, in a whole and in a short test run. Without a part, the same seed
 /// gives another run.

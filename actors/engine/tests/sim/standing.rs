@@ -2,9 +2,9 @@
 //! first message of a run to its last check. These runs have seeds of their own.
 
 use crate::check;
-use crate::effort::tried;
 use crate::shape::Shape;
 use crate::simulation::{CLUSTER, CONDITIONAL, Simulation};
+use troupe_test_kit::effort::tried;
 
 /// Seeds for each condition, in a whole and in a short test run.
 const SEEDS: [u64; 2] = [40, 2];

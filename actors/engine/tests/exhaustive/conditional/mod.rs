@@ -6,11 +6,11 @@
 
 mod cluster;
 
-use crate::effort::tried;
 use cluster::{Bounds, Cluster, Racer, Step, Wish};
 use std::collections::HashSet;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_shard::Condition;
+use troupe_test_kit::effort::tried;
 
 /// The start and bounds of a search, and the mutations that it must catch.
 struct Scenario {

@@ -8,12 +8,12 @@
 
 mod cluster;
 
-use crate::effort::tried;
 use crate::step::STEPS_LEFT_OUT;
 use cluster::{Bounds, Cluster, NODES, Step, tell};
 use std::collections::{HashMap, VecDeque};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::decree::ProposerPhase;
+use troupe_test_kit::effort::tried;
 
 fn beginning() -> Vec<Step> {
     Vec::new()

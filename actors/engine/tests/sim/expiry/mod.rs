@@ -8,8 +8,8 @@ mod clocks;
 mod replica;
 mod world;
 
-use crate::effort::tried;
 use troupe_base::mutation::{Mutation, turn_on};
+use troupe_test_kit::effort::tried;
 use world::World;
 
 const NEVER_EARLY: &str = "nothing unexpired is missing";

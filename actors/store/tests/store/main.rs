@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-mod audited;
 mod checkpointed;
 mod compacted;
 mod contract;
@@ -17,7 +16,6 @@ mod hidden;
 mod journalled;
 mod lane;
 mod losses;
-mod model;
 mod moments;
 mod recorded;
 mod stalled;

@@ -3,16 +3,15 @@
 //! Some runs end with a failed sync instead, and the next one begins with the page cache that it left.
 //!
 //! `TROUPE_TEST_CRASH_IMAGES` sets the number of crash images.
+//!
+//! This is a separate program because a process forked by another test would hold the file locks until it calls `exec`.
 
-#[path = "../../effort/mod.rs"]
-mod effort;
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod file;
 mod moment;
 mod tree;
 
-use crate::model::{Model, options};
-use effort::tried;
 use file::{CrashFile, FileState};
 use moment::{Moment, Moments};
 use rand::rngs::StdRng;
@@ -26,6 +25,8 @@ use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::lmdb::{LmdbTree, OpenError};
 use troupe_store::{Store, Write};
+use troupe_test_kit::effort::tried;
+use troupe_test_kit::model::{Model, options};
 
 /// For optimised and unoptimised builds.
 const IMAGES_DEFAULT: [usize; 2] = [10_000, 2_000];

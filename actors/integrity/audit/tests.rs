@@ -1,8 +1,8 @@
 //! Partition audits that read a few rows in each step.
 
-use crate::model::{Model, commit, partition};
-use troupe_integrity::audit::{AuditStep, PartitionAudit};
+use super::{AuditStep, PartitionAudit};
 use troupe_store::Epoch;
+use troupe_test_kit::model::{Model, commit, partition};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
 fn step(store: &MemoryStore, audit: &mut PartitionAudit, bytes_max: usize) -> AuditStep {

@@ -1,12 +1,12 @@
 //! A node with a lost or restored disk no longer knows its promises for the next decree. It votes again only after a
 //! majority of the other nodes has reported their state to it.
 
+use crate::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
+use crate::{Command, ControlCore, ControlError, Effect, Envelope, Event, RequestId};
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{CONTROL_CONFIRM_S, CONTROL_TICK_MS};
-use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
-use troupe_control::{Command, ControlCore, ControlError, Effect, Envelope, Event, RequestId};
 
 const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
 const TICKS_TO_CONFIRM: u64 = CONTROL_CONFIRM_S * 1_000 / CONTROL_TICK_MS + 1;

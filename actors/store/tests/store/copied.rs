@@ -1,11 +1,11 @@
 //! Backups of running stores.
 
-use crate::model::{Model, commit};
 use std::ops::ControlFlow;
 use std::path::Path;
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lmdb::{CopyError, OpenError};
 use troupe_store::{Epoch, Store};
+use troupe_test_kit::model::{Model, commit};
 
 fn open(home: &Path, epoch: u64) -> Result<NodeStore, OpenError> {
     let options = StoreOptions {

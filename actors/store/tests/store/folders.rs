@@ -1,9 +1,9 @@
 //! The folder of a node's store.
 
-use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs;
 use troupe_store::integrity::lost_files::FileLoss;
 use troupe_store::lmdb::{LmdbTree, OpenError};
+use troupe_test_kit::model::{Model, commit, open_journalled as open, options};
 
 #[test]
 fn a_folder_is_open_once_at_a_time() {

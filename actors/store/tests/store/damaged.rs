@@ -1,12 +1,12 @@
 //! Rows of items that were damaged on the disk.
 
-use crate::model::{Model, commit, key, partition};
 use std::ops::ControlFlow;
 use troupe_store::range::KeyRange;
 use troupe_store::rows::{Keyspace, RowChange, RowView};
 use troupe_store::segments::Segment;
 use troupe_store::tree::Tree;
 use troupe_store::{Epoch, Snapshot, StoreError};
+use troupe_test_kit::model::{Model, commit, key, partition};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
 /// A store with three items. The second has a flipped bit.

@@ -138,3 +138,6 @@ impl AuditReport {
         (!is_right && self.damaged.is_empty()).then(|| self.recount())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,10 +1,10 @@
 //! The counters of partitions, against a full count.
 
-use crate::model::{Model, commit, partition};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use std::path::Path;
 use troupe_store::{Snapshot, Store};
+use troupe_test_kit::model::{Model, commit, partition};
 
 /// One write: partition, item, value and kind.
 type Step = (usize, usize, Option<Vec<u8>>, How);

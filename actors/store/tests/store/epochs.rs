@@ -1,9 +1,9 @@
 //! An epoch is resumed only if no data can have been lost.
 
-use crate::model::{Model, commit, open_journalled as open};
 use std::fs;
 use std::path::Path;
 use troupe_store::{Epoch, Store};
+use troupe_test_kit::model::{Model, commit, open_journalled as open};
 
 /// Opens the store, writes to it, closes it cleanly, and returns its epoch.
 fn session(dir: &Path, fresh_epoch: u64) -> Epoch {

@@ -1,7 +1,6 @@
 //! Trees that fail. If another process fills the disk, acknowledged rows wait in the journal and no writer blocks
 //! forever. A transaction that reports an error may still have been applied.
 
-use crate::model::{Model, commit, key};
 use crate::recorded::RecordedFile;
 use std::sync::atomic::{AtomicBool, Ordering};
 use troupe_store::journal::JournalHeader;
@@ -9,6 +8,7 @@ use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::RowChange;
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{CommitError, Epoch, FailureCause, Snapshot, Store, StoreError, Write};
+use troupe_test_kit::model::{Model, commit, key};
 use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
 
 const HEADER: JournalHeader = JournalHeader { environment: 7, capacity: 32 << 10 };

@@ -1,5 +1,7 @@
 //! A simple model of a store's content.
 
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -13,37 +15,37 @@ use troupe_store::range::KeyRange;
 use troupe_store::segments::Segment;
 use troupe_store::{Epoch, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write};
 
-pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
+pub const BUCKET: BucketId = BucketId([1; 32]);
 
-pub(crate) fn options(fresh_epoch: u64) -> LmdbOptions {
+pub fn options(fresh_epoch: u64) -> LmdbOptions {
     LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(fresh_epoch) }
 }
 
-pub(crate) const JOURNAL: JournalOptions =
+pub const JOURNAL: JournalOptions =
     JournalOptions { bytes_max: JOURNAL_BYTES, durability: Durability::Commit };
 
 /// A small journal, so that it wraps around.
-pub(crate) const JOURNAL_BYTES: u64 = 256 << 10;
+pub const JOURNAL_BYTES: u64 = 256 << 10;
 
-pub(crate) fn open_journalled(dir: &Path, fresh_epoch: u64) -> NodeStore {
+pub fn open_journalled(dir: &Path, fresh_epoch: u64) -> NodeStore {
     NodeStore::open(dir, &options(fresh_epoch), JOURNAL).unwrap()
 }
 
-pub(crate) fn partition(name: &str) -> Partition {
+pub fn partition(name: &str) -> Partition {
     Partition::new(BUCKET, PartitionKey::new(name).unwrap())
 }
 
-pub(crate) fn key(partition_name: &str, sort_key: &str) -> ItemKey {
+pub fn key(partition_name: &str, sort_key: &str) -> ItemKey {
     ItemKey { partition: partition(partition_name).hash, sort_key: SortKey::new(sort_key).unwrap() }
 }
 
-pub(crate) fn commit<S: Store>(store: &S, writes: &[Write]) {
+pub fn commit<S: Store>(store: &S, writes: &[Write]) {
     store.commit(&mut writes.iter()).unwrap();
 }
 
 /// The items that were written, by partition and sort key.
 #[derive(Clone, Default)]
-pub(crate) struct Model {
+pub struct Model {
     items: BTreeMap<(String, String), Item<'static>>,
     /// When each of them changed.
     changed: BTreeMap<(String, String), Position>,
@@ -52,13 +54,13 @@ pub(crate) struct Model {
 
 impl Model {
     /// Overwrites an item; `None` deletes it.
-    pub(crate) fn put(&mut self, partition_name: &str, sort_key: &str, value: Option<&[u8]>) -> Write {
+    pub fn put(&mut self, partition_name: &str, sort_key: &str, value: Option<&[u8]>) -> Write {
         let context = self.item(partition_name, sort_key).token_context();
         self.write(partition_name, sort_key, value, &context)
     }
 
     /// Adds a concurrent value.
-    pub(crate) fn add(&mut self, partition_name: &str, sort_key: &str, value: Option<&[u8]>) -> Write {
+    pub fn add(&mut self, partition_name: &str, sort_key: &str, value: Option<&[u8]>) -> Write {
         self.write(partition_name, sort_key, value, &Context::empty())
     }
 
@@ -78,7 +80,7 @@ impl Model {
     }
 
     /// Drops an item as if it had never been written.
-    pub(crate) fn remove(&mut self, partition_name: &str, sort_key: &str) -> Write {
+    pub fn remove(&mut self, partition_name: &str, sort_key: &str) -> Write {
         let old = self.item(partition_name, sort_key);
         self.forget(partition_name, sort_key);
         let partition = partition(partition_name);
@@ -86,23 +88,23 @@ impl Model {
         Write::put_item(partition, sort_key, Position::default(), &old, &Item::empty())
     }
 
-    pub(crate) fn item(&self, partition_name: &str, sort_key: &str) -> Item<'static> {
+    pub fn item(&self, partition_name: &str, sort_key: &str) -> Item<'static> {
         let key = (partition_name.to_owned(), sort_key.to_owned());
         self.items.get(&key).cloned().unwrap_or_default()
     }
 
     /// Undoes an item's first write, which the store refused.
-    pub(crate) fn forget(&mut self, partition_name: &str, sort_key: &str) {
+    pub fn forget(&mut self, partition_name: &str, sort_key: &str) {
         self.items.remove(&(partition_name.to_owned(), sort_key.to_owned()));
     }
 
-    pub(crate) fn items(&self, partition_name: &str) -> Vec<(String, Item<'static>)> {
+    pub fn items(&self, partition_name: &str) -> Vec<(String, Item<'static>)> {
         let of_partition = self.items.iter().filter(|((name, _), _)| name == partition_name);
         of_partition.map(|((_, sort_key), item)| (sort_key.clone(), item.clone())).collect()
     }
 
     /// Each partition's state, counted from its items.
-    pub(crate) fn partitions(&self) -> BTreeMap<String, PartitionState> {
+    pub fn partitions(&self) -> BTreeMap<String, PartitionState> {
         let mut partitions: BTreeMap<String, PartitionState> = BTreeMap::new();
         for ((name, sort_key), item) in &self.items {
             let sum = partitions.entry(name.clone()).or_default();
@@ -120,14 +122,14 @@ impl Model {
     }
 
     /// The bucket's index.
-    pub(crate) fn index(&self) -> Vec<(String, PartitionCounters)> {
+    pub fn index(&self) -> Vec<(String, PartitionCounters)> {
         let counters = self.partitions().into_iter().map(|(name, state)| (name, state.counters));
         counters.filter(|(_, counters)| *counters != PartitionCounters::default()).collect()
     }
 
     /// Checks that a store holds exactly these items, counters and digests.
     #[track_caller]
-    pub(crate) fn check<S: Store>(&self, store: &S) {
+    pub fn check<S: Store>(&self, store: &S) {
         let snapshot = store.snapshot().unwrap();
         for ((name, sort_key), item) in &self.items {
             let stored = snapshot.stored_item(&key(name, sort_key)).unwrap();
@@ -174,7 +176,7 @@ impl Model {
     }
 }
 
-pub(crate) fn items(snapshot: &impl Snapshot, name: &str, range: &KeyRange) -> Vec<(String, Item<'static>)> {
+pub fn items(snapshot: &impl Snapshot, name: &str, range: &KeyRange) -> Vec<(String, Item<'static>)> {
     let mut items = Vec::new();
     let mut visit = |sort_key: &str, scanned: ScannedItem<'_>| {
         items.push((sort_key.to_owned(), scanned.unwrap().item.into_owned()));
@@ -184,7 +186,7 @@ pub(crate) fn items(snapshot: &impl Snapshot, name: &str, range: &KeyRange) -> V
     items
 }
 
-pub(crate) fn index(snapshot: &impl Snapshot, range: &KeyRange) -> Vec<(String, PartitionCounters)> {
+pub fn index(snapshot: &impl Snapshot, range: &KeyRange) -> Vec<(String, PartitionCounters)> {
     let mut index = Vec::new();
     let mut visit = |name: &str, state: PartitionState| {
         index.push((name.to_owned(), state.counters));

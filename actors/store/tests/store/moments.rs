@@ -1,6 +1,5 @@
 //! Snapshots stay consistent whatever happens between loading the memtables and viewing the tree.
 
-use crate::model::{Model, commit};
 use crate::recorded::RecordedFile;
 use std::sync::{Arc, Mutex, OnceLock};
 use troupe_base::mutation::{Mutation, turn_on};
@@ -9,6 +8,7 @@ use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::RowChange;
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{CommitError, Epoch, StoreError, Write};
+use troupe_test_kit::model::{Model, commit};
 use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
 
 type Meanwhile = Box<dyn FnOnce(&Interrupted) + Send>;
@@ -81,7 +81,7 @@ fn check(rows_before: usize, steps_meanwhile: usize) {
     };
     *store.tree().meanwhile.lock().unwrap() = Some(Box::new(meanwhile));
     let snapshot = store.snapshot().unwrap();
-    let scanned = crate::model::items(&snapshot, "p", &troupe_store::range::KeyRange::all());
+    let scanned = troupe_test_kit::model::items(&snapshot, "p", &troupe_store::range::KeyRange::all());
     let values: Vec<_> = scanned.iter().map(|(_, item)| item.values()[0].bytes().unwrap()).collect();
     let is_whole = values == vec![&b"before"[..]; 4] || values == vec![&b"after"[..]; 4];
     assert!(is_whole, "{rows_before} rows before, {steps_meanwhile} steps: {values:?}");

@@ -1,6 +1,5 @@
 //! Journal recovery, checkpoints concurrent with readers and writers, and mismatched files.
 
-use crate::model::{JOURNAL, JOURNAL_BYTES, Model, commit, key, open_journalled, options};
 use crate::recorded::RecordedFile;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -12,6 +11,7 @@ use troupe_store::journalled::{CheckpointStep, Durability, JournalledStore, Node
 use troupe_store::lmdb::OpenError;
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{Epoch, Snapshot, Store};
+use troupe_test_kit::model::{JOURNAL, JOURNAL_BYTES, Model, commit, key, open_journalled, options};
 use troupe_test_kit::store::MemoryTree;
 
 /// Commits so many groups of three items.

@@ -2,7 +2,6 @@
 
 use crate::checkpointed::Checkpointed;
 use crate::counting::counters_equal_a_full_count_whatever_is_written;
-use crate::model::{BUCKET, Model, commit, index, items, key, open_journalled, partition};
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, WriterId};
@@ -11,6 +10,7 @@ use troupe_store::partition::StoredPartition;
 use troupe_store::range::KeyRange;
 use troupe_store::segments::Segment;
 use troupe_store::{CommitError, Epoch, ScannedItem, ShardMeta, Snapshot, Store, StoreSnapshot, Write};
+use troupe_test_kit::model::{BUCKET, Model, commit, index, items, key, open_journalled, partition};
 use troupe_test_kit::store::memory_store;
 
 macro_rules! contract {

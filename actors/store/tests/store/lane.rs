@@ -1,7 +1,6 @@
 //! The lane as a running actor: its answers match what the store holds.
 
 use crate::gated::GatedStore;
-use crate::model::{JOURNAL, Model, open_journalled as open};
 use actix::{Arbiter, System};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +13,13 @@ use troupe_store::lane::actor::{Drain, LaneActor};
 use troupe_store::lane::{Batch, BatchId, Completion, Fence, LaneHandle, Owner, PersistError, Persisted};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{CommitError, Epoch, Failure, FailureCause, Position, ShardMeta, Snapshot, Store, Write};
+use troupe_test_kit::model::{JOURNAL, Model, open_journalled as open};
 use troupe_test_kit::store::memory_store;
 
 const FENCE: Fence = Fence::first(1);
 
 fn partition() -> Partition {
-    crate::model::partition("p")
+    troupe_test_kit::model::partition("p")
 }
 
 fn put(number: u64) -> Write {
@@ -218,7 +218,7 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
                 let mut item = Item::empty();
                 let value = Value::Bytes(vec![7; 4 << 20].into());
                 item.write(Dot { writer: WriterId(1), time: number + 1 }, &Context::empty(), value);
-                let of_partition = crate::model::partition(&format!("large-{number}"));
+                let of_partition = troupe_test_kit::model::partition(&format!("large-{number}"));
                 let shard = of_partition.shard();
                 let sort_key = SortKey::new("k").unwrap();
                 (
@@ -310,7 +310,8 @@ impl Node {
         let put = |name: &String, model: &mut Model| {
             sort_keys.iter().map(|sort_key| model.put(name, sort_key, Some(&[1; 900]))).collect()
         };
-        let batches = names.iter().map(|name| (crate::model::partition(name), put(name, model))).collect();
+        let batches =
+            names.iter().map(|name| (troupe_test_kit::model::partition(name), put(name, model))).collect();
         let kept = self.send(batches).await;
         for (name, _) in names.iter().zip(&kept).filter(|(_, kept)| !**kept) {
             sort_keys.iter().for_each(|sort_key| model.forget(name, sort_key));
@@ -322,7 +323,7 @@ impl Node {
 #[test]
 fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
     let dir = tempfile::tempdir().unwrap();
-    let small = LmdbOptions { map_size: 4 << 20, ..crate::model::options(1) };
+    let small = LmdbOptions { map_size: 4 << 20, ..troupe_test_kit::model::options(1) };
     let store = Arc::new(NodeStore::open(dir.path(), &small, JOURNAL).unwrap());
     let mut model = Model::default();
     with_lane(
@@ -339,7 +340,10 @@ fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
             let mut deletions = Vec::new();
             for name in (0..200).map(|number| format!("p{number}")) {
                 for (sort_key, _) in model.items(&name) {
-                    deletions.push((crate::model::partition(&name), vec![model.put(&name, &sort_key, None)]));
+                    deletions.push((
+                        troupe_test_kit::model::partition(&name),
+                        vec![model.put(&name, &sort_key, None)],
+                    ));
                 }
             }
             assert!(deletions.len() > 1000, "{} items fitted", deletions.len());

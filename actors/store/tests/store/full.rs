@@ -1,12 +1,12 @@
 //! A full store refuses growing writes, loses nothing acknowledged, serves reads and deletions, and regains space.
 
-use crate::model::{JOURNAL, Model, commit, options};
 use std::path::Path;
 use std::process::Command;
 use troupe_causality::Item;
 use troupe_store::journalled::{JournalOptions, NodeStore};
 use troupe_store::lmdb::{LmdbOptions, LmdbTree};
 use troupe_store::{CommitError, Store, Write};
+use troupe_test_kit::model::{JOURNAL, Model, commit, options};
 use troupe_test_kit::store::store_over;
 
 const VALUE: [u8; 600] = [0x5a; 600];

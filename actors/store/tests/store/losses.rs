@@ -1,12 +1,12 @@
 //! A store whose files are lost is refused, and not recreated empty.
 
-use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs::{self, File};
 use std::path::Path;
 use troupe_store::Epoch;
 use troupe_store::integrity::lost_files::FileLoss;
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lmdb::{LmdbTree, OpenError};
+use troupe_test_kit::model::{Model, commit, open_journalled as open, options};
 
 const OPTIONS: StoreOptions = StoreOptions {
     map_size: 64 << 20,

@@ -1,6 +1,5 @@
 //! Rows that the disk loses silently. No row checksum reveals them, but the store's summary does.
 
-use crate::model::{Model, commit, key, open_journalled, partition};
 use std::ops::Bound;
 use troupe_base::ids::{Partition, ShardIndex, WriterId};
 use troupe_causality::Context;
@@ -10,6 +9,7 @@ use troupe_store::rows::{Keyspace, RowChange, RowView};
 use troupe_store::segments::SegmentSet;
 use troupe_store::tree::Tree;
 use troupe_store::{Epoch, ShardMeta, Snapshot, Store, StoreError, Write};
+use troupe_test_kit::model::{Model, commit, key, open_journalled, partition};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -3,9 +3,9 @@
 //! The lane commits all that is in flight as one group.
 //!
 //! ```text
-//! cargo bench -p troupe-engine --bench lane [-- FOLDER]
-//! cargo bench -p troupe-engine --bench lane -- --sizes 10000,100000,1000000,10000000 [FOLDER]
-//! cargo bench -p troupe-engine --bench lane -- --partitions 1000000 [FOLDER]
+//! cargo bench -p troupe-store --bench lane [-- FOLDER]
+//! cargo bench -p troupe-store --bench lane -- --sizes 10000,100000,1000000,10000000 [FOLDER]
+//! cargo bench -p troupe-store --bench lane -- --partitions 1000000 [FOLDER]
 //! ```
 //!
 //! `--partitions` measures opening a store with this many partitions of one item each, which rebuilds the segment
