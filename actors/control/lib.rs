@@ -16,9 +16,6 @@
 //!
 //! The control plane builds on [`layout`], which says which node holds which shard.
 
-#[cfg(test)]
-extern crate self as troupe_control;
-
 mod actor;
 mod change;
 mod command;

@@ -6,9 +6,6 @@
 //! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`]. A node uses a file
 //! and [`lmdb`] for them; tests and the simulator substitute their own, from `tests/kit`.
 
-#[cfg(test)]
-extern crate self as troupe_store;
-
 mod deleted_runs;
 pub mod epoch;
 mod error;
@@ -19,11 +16,6 @@ pub mod journalled;
 mod keys;
 pub mod lane;
 pub mod lmdb;
-// The test kit links another copy of this crate, whose types the unit tests cannot use. They compile its source instead.
-#[cfg(test)]
-#[expect(dead_code, unreachable_pub, reason = "the unit tests use a part of it")]
-#[path = "../../tests/kit/store.rs"]
-mod memory;
 mod memtable;
 mod out_of_line;
 pub mod outcomes;
@@ -35,6 +27,8 @@ pub mod schedule;
 pub mod segments;
 mod snapshot;
 mod summary;
+#[cfg(test)]
+mod tests;
 pub mod totals;
 pub mod tree;
 mod write_set;

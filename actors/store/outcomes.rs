@@ -241,10 +241,10 @@ fn id_of(key: &[u8]) -> Option<TransactionId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::{MemoryTree, memory_store};
     use crate::rows::RowChange;
+    use crate::tests::{MemoryTree, memory_store};
     use crate::tree::Tree;
-    use crate::{Epoch, Store, Write};
+    use crate::{Store, Write};
     use proptest::prelude::*;
 
     const ALL: OutcomeSpan = OutcomeSpan { after: None, upto_ms: u64::MAX };
@@ -263,8 +263,8 @@ mod tests {
 
     #[test]
     fn a_purged_id_is_not_taken_for_a_new_one_here_or_in_a_copy() {
-        let store = memory_store(Epoch(1));
-        let copy = memory_store(Epoch(2));
+        let store = memory_store();
+        let copy = memory_store();
         assert_eq!(newest_ms(&store.snapshot().unwrap(), shard()), Ok(None));
         let recorded = [10, 20, 30].map(|time| (id(time), ByteBuf::from(vec![time as u8]))).into();
         change(&store, Outcomes { recorded, ..Outcomes::default() }, Vec::new());
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_damaged_outcome_counts_as_forgotten_and_is_purged_like_any_other() {
-        let tree = MemoryTree::new(Epoch(1));
+        let tree = MemoryTree::default();
         let key = key(shard(), id(5));
         let row = RowChange { keyspace: Keyspace::Outcomes, key: &key, value: Some(b"damaged") };
         tree.apply(&mut [row].into_iter()).unwrap();

@@ -1,8 +1,8 @@
 use super::*;
 use crate::journalled::JournalledStore;
-use crate::memory::{MemoryFile, MemorySnapshot, MemoryTree, store_over};
 use crate::range::KeyRange;
 use crate::rows::{RowBounds, RowChange, RowIter};
+use crate::tests::{BlankFile, MemorySnapshot, MemoryTree, store_over};
 use crate::tree::{SpaceNeed, Tree};
 use crate::{CommitError, Epoch, Position, Snapshot, Store, Write};
 use proptest::prelude::*;
@@ -78,7 +78,7 @@ fn name(number: usize) -> String {
 
 /// One partition of a store, and what it must hold.
 struct Queue {
-    store: JournalledStore<Counted<MemoryTree>, MemoryFile>,
+    store: JournalledStore<Counted<MemoryTree>, BlankFile>,
     partition: Partition,
     items: BTreeMap<String, Item<'static>>,
     time: u64,
@@ -86,7 +86,7 @@ struct Queue {
 
 impl Queue {
     fn new(rows_min: usize) -> Queue {
-        let store = store_over(Counted(MemoryTree::new(Epoch(1)))).unwrap();
+        let store = store_over(Counted(MemoryTree::default()));
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("queue").unwrap());
         Queue { store: store.with_deleted_run_rows_min(rows_min), partition, items: BTreeMap::new(), time: 0 }
     }
@@ -116,13 +116,13 @@ impl Queue {
     /// Opens the tree again with a new journal, so that only what it stores is left.
     fn restart(&mut self) {
         self.store.checkpoint().unwrap();
-        let tree = MemoryTree::from_image(self.store.tree().0.image(), Epoch(2));
+        let tree = MemoryTree(self.store.tree().0.view().unwrap().into());
         let view = tree.view().unwrap();
         let marks = view.range(Keyspace::Environment, (Bound::Unbounded, Bound::Unbounded), false).unwrap();
         let keys = marks.map(|row| row.unwrap().0);
         tree.apply(&mut keys.map(|key| RowChange { keyspace: Keyspace::Environment, key, value: None }))
             .unwrap();
-        self.store = store_over(Counted(tree)).unwrap();
+        self.store = store_over(Counted(tree));
     }
 
     /// The keys with a value that a skipping scan finds, and how many rows it visits.

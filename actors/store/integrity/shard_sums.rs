@@ -150,8 +150,7 @@ fn key(group: u8) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Epoch;
-    use crate::memory::MemoryTree;
+    use crate::tests::MemoryTree;
     use crate::tree::Tree;
     use proptest::prelude::*;
 
@@ -187,7 +186,7 @@ mod tests {
     proptest! {
         #[test]
         fn checksums_are_read_as_they_were_written_and_updated(rows: Vec<(u16, u8)>, more: Vec<(u16, u8)>) {
-            let tree = MemoryTree::new(Epoch(1));
+            let tree = MemoryTree::default();
             let first = sums(&rows);
             write(&tree, &first.rows_since(None));
             prop_assert_eq!(&ShardSums::read(&tree.view().unwrap()), &Ok(first.clone()));

@@ -39,14 +39,13 @@ pub(crate) fn read(view: &impl RowView, tag: &[u8]) -> Result<Option<BucketId>, 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::Epoch;
-    use crate::memory::{MemorySnapshot, MemoryTree};
     use crate::rows::RowChange;
+    use crate::tests::{MemorySnapshot, MemoryTree};
     use crate::tree::Tree;
 
     /// A view that knows one bucket.
     pub(in crate::keys) fn view_with(bucket: BucketId) -> MemorySnapshot {
-        let tree = MemoryTree::new(Epoch(1));
+        let tree = MemoryTree::default();
         let row = encode(bucket);
         let row = RowChange { keyspace: Keyspace::Buckets, key: tag(&bucket), value: Some(&row) };
         tree.apply(&mut std::iter::once(row)).unwrap();

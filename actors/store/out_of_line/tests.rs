@@ -1,10 +1,10 @@
 use super::*;
 use crate::group::Group;
-use crate::memory::{MemoryStore, memory_store};
 use crate::rows::RowChange;
+use crate::tests::{MemoryStore, memory_store};
 use crate::tree::Tree;
 use crate::write_set::WriteSet;
-use crate::{Epoch, Position, Snapshot, Store, Write};
+use crate::{Position, Snapshot, Store, Write};
 use proptest::prelude::*;
 use std::ops::Bound;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey, WriterId};
@@ -50,7 +50,7 @@ proptest! {
             prop::collection::vec((prop::sample::select(vec![0, 9, 4096, 4097, 9000]), any::<bool>(), 0..5u8), 1..4), 1..12,
         ),
     ) {
-        let store = memory_store(Epoch(1));
+        let store = memory_store();
         let mut item = Item::empty();
         let mut time = 0;
         for group in groups {
@@ -75,7 +75,7 @@ proptest! {
 
 #[test]
 fn adding_a_small_sibling_rewrites_no_large_value() {
-    let store = memory_store(Epoch(1));
+    let store = memory_store();
     let full = (1..=16).fold(Item::empty(), |item, time| with(&item, time, 100_000, false));
     store.commit(&mut [put(&Item::empty(), &full)].iter()).unwrap();
     let write = put(&full, &with(&full, 17, 1, false));
@@ -87,7 +87,7 @@ fn adding_a_small_sibling_rewrites_no_large_value() {
 
 #[test]
 fn an_item_whose_long_value_was_damaged_or_lost_is_corrupt() {
-    let store = memory_store(Epoch(1));
+    let store = memory_store();
     store.commit(&mut [put(&Item::empty(), &with(&Item::empty(), 1, 5000, false))].iter()).unwrap();
     store.checkpoint().unwrap();
     let key = value_rows(&store).remove(0);
