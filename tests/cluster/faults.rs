@@ -1,11 +1,11 @@
 //! Nodes that are killed, stopped for a while, and lose their disks, under load.
 
-use crate::load::{Load, Promises};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
+use troupe_harness::load::{Load, Promises};
 use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{Cluster, promised, rounds, wait_until, wait_within};
 

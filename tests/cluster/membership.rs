@@ -1,8 +1,8 @@
 //! Nodes that come and go under load.
 
-use crate::load::Load;
 use std::net::SocketAddr;
 use std::time::Duration;
+use troupe_harness::load::Load;
 use troupe_harness::{Cluster, Item, wait_until, wait_within};
 
 /// The timeout of a hand-over, generous for an unoptimised build beside other tests.

@@ -1,12 +1,12 @@
 //! A member that restarts from a snapshot that it took while it served.
 
 use crate::faults::{WRITERS, addrs, check_all, for_a_while, wait_until_whole};
-use crate::load::Load;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::path::Path;
 use troupe_harness::Cluster;
 use troupe_harness::home::find;
+use troupe_harness::load::Load;
 
 #[test]
 fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() {

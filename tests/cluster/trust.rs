@@ -1,8 +1,8 @@
 //! `rpc_secret` opens a link and nothing more, and it can be replaced while clients are served.
 
-use crate::intruder::{self, FORGED};
 use troupe_harness::stranger::Stranger;
 use troupe_harness::{BUCKET, Cluster, RPC_SECRET, bystander, wait_for_text};
+use troupe_intruder::{self as intruder, FORGED};
 
 #[test]
 fn a_hostile_node_changes_nothing_and_learns_only_the_layout() {

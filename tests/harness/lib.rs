@@ -16,6 +16,7 @@ pub mod flood;
 mod garage;
 pub mod home;
 mod k2v;
+pub mod load;
 pub mod memory;
 #[cfg(target_os = "linux")]
 pub mod network;

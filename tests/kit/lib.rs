@@ -3,6 +3,7 @@
 //! | module | replaces |
 //! |---|---|
 //! | [`store`] | the journal's file and LMDB |
+//! | [`gossip`] | the sockets and timers of membership cores |
 //! | [`layouts`] | an operator who applies layouts |
 //! | [`network`] | the sockets between nodes |
 //! | [`no_peers`] | the sockets of a node that is alone |
@@ -12,6 +13,7 @@
 //! [`model`] makes writes and knows what a store must hold after them. [`effort`] decides how much an open-ended test tries.
 
 pub mod effort;
+pub mod gossip;
 pub mod layouts;
 pub mod model;
 pub mod network;

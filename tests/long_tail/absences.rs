@@ -1,9 +1,9 @@
 //! Nodes that are away for longer than any timeout of links, membership and keys.
 
-use crate::load::Load;
 use crate::writers;
 use serde_json::Value;
 use std::time::{Duration, Instant};
+use troupe_harness::load::Load;
 use troupe_harness::memory::anonymous_kib;
 use troupe_harness::{BUCKET, Client, Cluster, rounds, wait_for_status, wait_within};
 

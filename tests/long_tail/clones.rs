@@ -1,8 +1,8 @@
 //! A second machine boots from an image of the disk of a running node.
 
-use crate::load::Load;
 use crate::writers;
 use std::process::Command;
+use troupe_harness::load::Load;
 use troupe_harness::{
     BUCKET, Client, Cluster, Config, Home, Node, free_address, wait_for_status, wait_for_text, wait_until,
 };

@@ -6,9 +6,6 @@
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
-#[expect(dead_code, reason = "the cluster tests use the rest of it")]
-#[path = "../cluster/load.rs"]
-mod load;
 mod machine;
 mod writers;
 

@@ -1,9 +1,9 @@
 //! A virtual machine continues from a snapshot of its memory: in place of its original, or beside it.
 
-use crate::load::Load;
 use crate::machine::{Image, Machine};
 use crate::writers;
 use std::time::Duration;
+use troupe_harness::load::Load;
 use troupe_harness::{Client, Cluster, wait_for_status, wait_until};
 
 /// Boots the third node, and takes a snapshot. Then the node acknowledges a write that the snapshot lacks.

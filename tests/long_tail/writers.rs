@@ -1,7 +1,7 @@
 //! A light load, whose acknowledged writes are checked in the end.
 
-use crate::load::Load;
 use std::time::Duration;
+use troupe_harness::load::Load;
 use troupe_harness::{Cluster, wait_until};
 
 /// Starts four writers that use these nodes. Loads on one cluster need different seeds.

@@ -11,9 +11,6 @@
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
 
-#[path = "../cluster/intruder.rs"]
-mod intruder;
-
 mod arena;
 mod backups;
 mod caller;

@@ -1,8 +1,7 @@
-use super::world::{World, node_id};
-use super::{AdvertisedAddr, Event, MemberState};
 use crate::core::{self, SeededRng};
 use foca::{AccumulatingRuntime, Foca, Member, PostcardCodec, State};
 use std::time::Duration;
+use troupe_test_kit::gossip::{AdvertisedAddr, Event, MemberState, World, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,8 +1,8 @@
-use super::world::{World, node_id, received};
 use super::{About, AdvertisedAddr, Effect, Event, MemberId, MembershipCore, Message, NodeId, Now};
 use proptest::prelude::*;
 use std::time::Duration;
 use troupe_base::limits::PEER_ADDR_BYTES_MAX;
+use troupe_test_kit::gossip::{self, World, node_id, received};
 
 fn message() -> impl Strategy<Value = Message> {
     let gossip = (any::<u64>(), any::<u64>(), prop::collection::vec(any::<u8>(), 0..200))
@@ -30,10 +30,10 @@ proptest! {
             packet.splice(0..0, node_id(1).0);
         }
         // Neither as a whole message nor as a packet in one.
-        if let Ok(message) = Message::decode(&packet) {
+        if let Ok(message) = gossip::Message::decode(&packet) {
             world.step(0, received(node_id(1), message));
         }
-        world.step(0, Event::Gossip { from: node_id(1), wall_ms: 0, packet });
+        world.step(0, gossip::Event::Gossip { from: node_id(1), wall_ms: 0, packet });
         world.run(Duration::from_secs(5));
     }
 }

@@ -2,7 +2,6 @@ mod failures;
 mod messages;
 mod publishing;
 mod running;
-mod world;
 
 use super::{About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now};
 use troupe_base::clock::WallMs;

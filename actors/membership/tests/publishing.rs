@@ -1,9 +1,9 @@
 //! What one core publishes about a peer, and when it announces itself.
 
-use super::world::node_id;
 use super::{About, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now, WallMs};
 use crate::Dropped;
 use std::time::Duration;
+use troupe_test_kit::gossip::node_id;
 
 const WALL_MS: u64 = 1_000_000;
 

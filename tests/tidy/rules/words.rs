@@ -14,6 +14,8 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
     }
     let complaint = "ignores the mailbox's bound and drops silently: use `try_send` or `send`";
     complaints.extend(source.complaints_at(&source.code, "do_send", complaint));
+    let complaint = "a module lies where its name says: move shared code into a package";
+    complaints.extend(source.complaints_at(&source.code, "#[path", complaint));
     if !UNSAFE_ALLOWED.iter().any(|allowed| source.path.starts_with(allowed)) {
         complaints.extend(source.complaints_at(&source.code, "unsafe", "only the LMDB store may"));
     }
@@ -104,6 +106,13 @@ fn unfinished_and_unsafe_code_is_found() {
     check(rule, "src/cli/main.rs", "addr.do_send(x); addr.do_send::<X>(x)", 2);
     check(rule, "src/cli/main.rs", "fn f() { unsafe { g() } }", 1);
     check(rule, "actors/store/memory.rs", "unsafe fn f() {}", 1);
+}
+
+#[test]
+fn a_module_from_another_place_is_found() {
+    use crate::check;
+    check(rule, "tests/x/main.rs", "#[path = \"../y/load.rs\"]\nmod load;", 1);
+    check(rule, "tests/x/main.rs", "// #[path]\nmod path;", 0);
 }
 
 #[test]

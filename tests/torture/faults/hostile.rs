@@ -1,12 +1,12 @@
 //! A hostile node: first without `rpc_secret`, then with it and without a role. And a hostile client of HTTP/2.
 
 use crate::arena::{ADMIN_PORT, Arena, RPC_PORT};
-use crate::intruder;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::io;
 use troupe_harness::flood::{Windowless, frame};
 use troupe_harness::{BUCKET, RPC_SECRET, Request, tls};
+use troupe_intruder as intruder;
 
 /// Forgeries that took effect also break the clients' promises: one of them deletes their bucket.
 pub(super) fn intrude(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {

@@ -1,10 +1,10 @@
-use crate::world::node_id;
 use crate::{Figures, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_membership::incarnation::{CommitReport, IncarnationId, Message};
+use troupe_test_kit::gossip::node_id;
 use troupe_transport::Environment;
 
 const REPLICATION_FACTOR: u8 = 3;

@@ -5,7 +5,6 @@
 
 use crate::Figures;
 use crate::assignment::{ZONES, roles};
-use crate::world::node_id;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use troupe_base::clock::WallMs;
@@ -16,6 +15,7 @@ use troupe_control::{
     ClusterSecret, Command, ControlCore, ControlState, Effect, Event, PublishedLayouts, RequestId, Row,
     Secrets, Stamp,
 };
+use troupe_test_kit::gossip::node_id;
 
 const REPLICATION_FACTOR: u8 = 3;
 const MESSAGE_US: u64 = 2_000;

@@ -13,20 +13,9 @@
 mod assignment;
 mod layout;
 mod membership;
-#[expect(dead_code, reason = "the tests of replicas use the rest of it")]
-#[path = "../../tests/replicas/world.rs"]
-mod replicas;
 mod requests;
-#[expect(dead_code, reason = "the tests of the module use the rest of it")]
-#[path = "../../../membership/tests/world.rs"]
-mod world;
 
 use std::time::Instant;
-use troupe_base::clock::WallMs;
-use troupe_base::ids::NodeId;
-use troupe_membership::{
-    About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now,
-};
 
 const NODES: [usize; 6] = [3, 10, 30, 100, 300, 1000];
 

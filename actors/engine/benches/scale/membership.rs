@@ -1,6 +1,6 @@
-use crate::world::World;
-use crate::{Event, Figures, MemberState, now};
+use crate::{Figures, now};
 use std::time::Duration;
+use troupe_test_kit::gossip::{Event, MemberState, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 

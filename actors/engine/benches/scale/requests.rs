@@ -2,8 +2,8 @@
 //! item.
 
 use crate::Figures;
-use crate::replicas::{Cluster, with_nodes};
 use troupe_causality::{Context, Value};
+use troupe_test_engines::{Cluster, with_nodes};
 
 const REQUESTS: usize = 600;
 const VALUE_BYTES: usize = 256;

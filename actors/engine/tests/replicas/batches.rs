@@ -2,7 +2,6 @@
 //! may show a part of a batch, or an older batch than a read that ended before it began.
 
 use crate::queues::simulate;
-use crate::world::{Cluster, partition, texts};
 use futures_util::future::{join, join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -19,6 +18,7 @@ use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress
 use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_shard::ItemWrite;
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{Cluster, partition, texts};
 
 const SEEDS: u64 = 4;
 

@@ -1,6 +1,5 @@
 //! Conditional writes through the real shells: routing to the leader, groups, and proposals that stay open.
 
-use crate::world::{Cluster, PATIENCE, partition, with_cluster, with_nodes};
 use futures_util::future::{join, join_all};
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use troupe_shard::{
     States, WriteError,
 };
 use troupe_store::CommitError;
+use troupe_test_engines::{Cluster, PATIENCE, partition, with_cluster, with_nodes};
 use troupe_transport::{Link, Refusal, Subsystem, Transport};
 
 fn shard() -> ShardIndex {
@@ -109,7 +109,8 @@ fn every_increment_is_counted_while_each_replica_in_turn_is_away() {
     with_cluster(async |cluster| {
         let increment = async |at: usize| loop {
             let item = cluster.item(at, "count").await.expect("a quorum is up");
-            let count = crate::world::texts(&item).first().map_or(0, |text| text.parse().expect("a number"));
+            let count =
+                troupe_test_engines::texts(&item).first().map_or(0, |text| text.parse().expect("a number"));
             let write = write_if("count", Condition::Matches(item.etag()), &(count + 1_u32).to_string());
             match cluster.decide(at, vec![write]).await {
                 Ok(_) => return,

@@ -1,4 +1,3 @@
-use crate::world::{Cluster, partition, texts, with_cluster};
 use std::ops::Range;
 use std::sync::Arc;
 use troupe_base::ids::SortKey;
@@ -7,6 +6,7 @@ use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress
 use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_shard::{ItemWrite, WritePlan};
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{Cluster, partition, texts, with_cluster};
 use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::network::MemoryTraffic;
 

@@ -1,6 +1,5 @@
 //! Users' backlogs of expired values, beside the values of others.
 
-use crate::world::{Cluster, partition, until, with_nodes};
 use actix::System;
 use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
@@ -8,6 +7,7 @@ use troupe_base::limits::{EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX, EXPIR
 use troupe_causality::{Context, Expiry, Value};
 use troupe_shard::ItemWrite;
 use troupe_store::Snapshot;
+use troupe_test_engines::{Cluster, partition, until, with_nodes};
 
 /// A value that expired `at_ms` after 1970.
 fn expired(partition: &Partition, at_ms: usize) -> ItemWrite {

@@ -2,13 +2,13 @@
 
 use crate::conditional::write_if;
 use crate::queues::{GAP_MAX, simulate, take};
-use crate::world::Cluster;
 use futures_util::future::{join, join_all, join3};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::limits::{LINK_TICK_MS, PING_INTERVAL_BUSY_MS, PING_TIMEOUT_MS};
 use troupe_causality::Context;
 use troupe_shard::Condition;
+use troupe_test_engines::Cluster;
 
 /// The longest time until the transport gives up a link on which a request waits. Both of its timers may be a tick late.
 const LINK_LOST_AFTER: Duration =

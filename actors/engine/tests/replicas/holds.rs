@@ -2,7 +2,6 @@
 
 use crate::conditional::{transaction, write_if};
 use crate::queues::simulate;
-use crate::world::{BUCKET, until};
 use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +11,7 @@ use troupe_base::limits::STALLED_AFTER_MS;
 use troupe_base::mutation::Mutation;
 use troupe_replication::transact::TransactionBody;
 use troupe_shard::Condition;
+use troupe_test_engines::{BUCKET, until};
 
 #[test]
 fn a_hold_reaches_a_node_through_the_others() {

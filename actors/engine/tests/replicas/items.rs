@@ -1,10 +1,10 @@
-use crate::world::{partition, with_cluster, with_nodes};
 use troupe_base::ids::{ItemKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_replication::ReadError;
 use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{partition, with_cluster, with_nodes};
 
 #[test]
 fn a_read_repairs_a_replica_that_was_behind_before_it_answers() {

@@ -2,7 +2,6 @@
 
 use crate::conditional::operation;
 use crate::queues::{GAP_MAX, simulate};
-use crate::world::{Cluster, PATIENCE, partition};
 use futures_util::future::{join, join_all};
 use std::cell::RefCell;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use troupe_replication::message::Message;
 use troupe_replication::transact::{ItemAction, RequestOutcome};
 use troupe_shard::{Lineage, ProposalId, RegisterBallot, RegisterRequest, WriteError};
+use troupe_test_engines::{Cluster, PATIENCE, partition};
 use troupe_transport::{Link, Subsystem, Transport};
 
 /// The time of a flush and the delays of messages in milliseconds. Nodes go to three sites in turn, and the sum of the

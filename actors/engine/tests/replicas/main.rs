@@ -17,5 +17,4 @@ mod ranges;
 mod seeded;
 mod transactions;
 mod watches;
-mod world;
 mod writes;

@@ -2,7 +2,6 @@
 
 use crate::queues::simulate_with_limits;
 use crate::watches::follower::list_feed;
-use crate::world::{Cluster, partition};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::clock::wall_now;
@@ -15,6 +14,7 @@ use troupe_replication::range_poll::{PollVerdict, renewal_of};
 use troupe_shard::{PollError, ShardLimits};
 use troupe_store::Position;
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{Cluster, partition};
 
 /// How long tombstones are kept. Markers are renewed after a quarter of it.
 const DELAY: Duration = Duration::from_secs(80);

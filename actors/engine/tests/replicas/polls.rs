@@ -1,5 +1,4 @@
 use crate::queues::simulate;
-use crate::world::{Cluster, PATIENCE, partition, texts, with_cluster};
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,6 +10,7 @@ use troupe_replication::poll::{QuorumSubscription, WakeReason};
 use troupe_replication::range_poll::{RangeChange, RangeChanges};
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{Cluster, PATIENCE, partition, texts, with_cluster};
 
 fn item(sort_key: &str) -> Watched {
     Watched::Item(ItemKey {

@@ -2,7 +2,6 @@
 //! (each job is taken once) and liveness (no outcome is unknown, and no client waits long).
 
 use crate::conditional::{transaction, write_if};
-use crate::world::Cluster;
 use actix::prelude::System;
 use futures_util::future::{join, join_all, join3};
 use rand::rngs::StdRng;
@@ -18,6 +17,7 @@ use troupe_causality::{Context, Value};
 use troupe_replication::transact::{TakeKind, TakeQuery, TransactionBody};
 use troupe_shard::{Condition, ShardLimits, WriteError};
 use troupe_store::range::KeyRange;
+use troupe_test_engines::Cluster;
 
 /// The seeds of each condition, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 3;

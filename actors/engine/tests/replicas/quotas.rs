@@ -1,10 +1,10 @@
 //! The totals of buckets, and the quotas that rest on them.
 
-use crate::world::{BUCKET, until, with_cluster};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_causality::Context;
 use troupe_control::{Command, Quotas};
 use troupe_shard::WriteError;
+use troupe_test_engines::{BUCKET, until, with_cluster};
 
 #[test]
 fn a_gateway_counts_each_shard_at_one_replica_that_it_reaches() {

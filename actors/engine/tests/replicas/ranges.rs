@@ -1,6 +1,5 @@
 //! What a range read repairs before it answers, and how much it does before it yields.
 
-use crate::world::{Cluster, layout_of_copies, partition, with_cluster, with_nodes};
 use actix::System;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -18,6 +17,7 @@ use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_replication::range_read::deletion;
 use troupe_shard::{ItemWrite, WritePlan};
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{Cluster, layout_of_copies, partition, with_cluster, with_nodes};
 use troupe_test_kit::layouts::held_by;
 use troupe_transport::{Services, Subsystem};
 

@@ -1,7 +1,6 @@
 //! The real shells under one seed: the engines of four nodes, on one thread, with paused time and
 //! links whose delays and faults are drawn from the seed. `docs/design/simulator.md` says what this covers and what it cannot.
 
-use crate::world::{Cluster, partition, texts};
 use actix::prelude::System;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
@@ -18,6 +17,7 @@ use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_causality::Context;
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{Cluster, partition, texts};
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_transport::{Link, LinkState, NotSent, OnOutcome, Subsystem, Transport};
 

@@ -2,7 +2,6 @@
 
 use crate::conditional::{operation, transaction, write_if};
 use crate::queues::{simulate, simulate_with_limits};
-use crate::world::{Cluster, partition};
 use futures_util::future::{join, join_all};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -23,6 +22,7 @@ use troupe_replication::transact::{
 use troupe_shard::{Condition, FailureReason, Quota, ShardLimits, WriteError};
 use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{Cluster, partition};
 
 const LEASE: TakeKind = TakeKind::Lease { lease_ms: 1000 };
 

@@ -1,4 +1,3 @@
-use crate::world::{Cluster, partition, texts, with_cluster, with_nodes};
 use std::sync::Arc;
 use troupe_base::ids::{SortKey, WriterId};
 use troupe_causality::{CLOSED, Context, Item, Value};
@@ -7,6 +6,7 @@ use troupe_shard::message::{MergeAnswer, MergeRequest};
 use troupe_shard::{
     BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States, UnknownCause, WriteError,
 };
+use troupe_test_engines::{Cluster, partition, texts, with_cluster, with_nodes};
 use troupe_transport::PeerService;
 
 #[test]

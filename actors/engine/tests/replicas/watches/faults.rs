@@ -93,7 +93,8 @@ impl Run {
         sleep(self.time_below(2000)).await;
         for node in nodes {
             // The log ends as soon as the node's own clients have gone.
-            while !self.cluster.nodes[*node].shards.change_logs().drop_if_unused(crate::world::BUCKET) {
+            while !self.cluster.nodes[*node].shards.change_logs().drop_if_unused(troupe_test_engines::BUCKET)
+            {
                 sleep(Duration::from_millis(10)).await;
             }
         }

@@ -2,13 +2,13 @@
 
 use super::oracle::{Items, Key, Oracle, set};
 use super::{PREFIX, Run};
-use crate::world::{BUCKET, partition, texts};
 use std::cell::RefCell;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use troupe_replication::Replicas;
 use troupe_replication::feed::{BucketFeed, Feed, FeedEvent, PartitionMarkers, PartitionsFeed};
+use troupe_test_engines::{BUCKET, partition, texts};
 
 /// What the gateway waits after a page that found too few replicas.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

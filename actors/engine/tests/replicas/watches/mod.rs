@@ -6,7 +6,6 @@ pub(crate) mod follower;
 mod oracle;
 
 use crate::queues::simulate;
-use crate::world::{BUCKET, Cluster, texts};
 use faults::Trouble;
 use follower::{Follower, Scope};
 use futures_util::future::{join, join_all, join3};
@@ -20,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, Value};
 use troupe_replication::feed::{BucketFeed, BucketPosition, Feed, FeedEvent};
+use troupe_test_engines::{BUCKET, Cluster, texts};
 
 /// The seeds of each trouble, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 2;

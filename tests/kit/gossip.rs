@@ -1,10 +1,13 @@
-//! Membership cores on a simulated network with virtual time. The scale benchmark also uses it.
+//! Membership cores on a simulated network with virtual time.
 
-use super::{
-    About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, NodeId, Now, WallMs,
-};
+// The unit tests of membership are another copy of that crate, and take the types of this one from here.
+pub use troupe_membership::{AdvertisedAddr, Event, MemberState, Message};
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::NodeId;
+use troupe_membership::{About, Effect, MemberId, MembershipCore, Now};
 
 /// A scheduled event.
 enum ScheduledEvent {
@@ -13,27 +16,27 @@ enum ScheduledEvent {
 }
 
 /// A node, and the events that queue up while it hangs.
-pub(super) struct Node {
-    pub(super) core: MembershipCore,
+pub struct Node {
+    pub core: MembershipCore,
     is_running: bool,
     hangs: bool,
     wake_at: Option<Duration>,
     waiting: VecDeque<Event>,
-    pub(super) clock_ahead_ms: i64,
+    pub clock_ahead_ms: i64,
     /// When it stopped answering pings.
     silent_since: Option<Duration>,
     /// Bytes that it sent.
-    pub(super) bytes_sent: u64,
+    pub bytes_sent: u64,
     /// Messages that it dropped.
-    pub(super) dropped: u64,
+    pub dropped: u64,
 }
 
 /// All nodes and the network.
-pub(super) struct World {
-    pub(super) nodes: Vec<Node>,
-    pub(super) now: Duration,
+pub struct World {
+    pub nodes: Vec<Node>,
+    pub now: Duration,
     /// How long a message takes.
-    pub(super) latency: Duration,
+    pub latency: Duration,
     queue: BTreeMap<(Duration, u64), ScheduledEvent>,
     next: u64,
     cut: BTreeSet<(usize, usize)>,
@@ -43,7 +46,7 @@ pub(super) struct World {
 /// The wall clock when a world begins.
 const WALL_START_MS: u64 = 1_700_000_000_000;
 
-pub(super) fn node_id(node: usize) -> NodeId {
+pub fn node_id(node: usize) -> NodeId {
     let mut bytes = [0x5a; 32];
     bytes[..8].copy_from_slice(&(node as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
     NodeId(bytes)
@@ -51,7 +54,7 @@ pub(super) fn node_id(node: usize) -> NodeId {
 
 impl World {
     /// `count` nodes, each linked with all others.
-    pub(super) fn new(count: usize, seed: u64) -> World {
+    pub fn new(count: usize, seed: u64) -> World {
         let mut world = World {
             nodes: Vec::new(),
             now: Duration::ZERO,
@@ -83,24 +86,24 @@ impl World {
     }
 
     /// Drops all messages in one direction between two nodes.
-    pub(super) fn cut_one_way(&mut self, from: usize, to: usize) {
+    pub fn cut_one_way(&mut self, from: usize, to: usize) {
         self.cut.insert((from, to));
     }
 
     /// Lets everything through again.
-    pub(super) fn reconnect(&mut self) {
+    pub fn reconnect(&mut self) {
         self.cut.clear();
     }
 
     /// Kills a node without notice.
-    pub(super) fn kill(&mut self, node: usize) {
+    pub fn kill(&mut self, node: usize) {
         self.nodes[node].is_running = false;
         self.nodes[node].silent_since = Some(self.now);
         self.nodes[node].waiting.clear();
     }
 
     /// Restarts a killed node with a clock offset and an address, and links it with all others.
-    pub(super) fn start(&mut self, node: usize, clock_ahead_ms: i64, addr: &str) {
+    pub fn start(&mut self, node: usize, clock_ahead_ms: i64, addr: &str) {
         let boot = (WALL_START_MS + self.now.as_millis() as u64).saturating_add_signed(clock_ahead_ms);
         let state = &mut self.nodes[node];
         state.core = core(node, boot, addr, boot);
@@ -113,13 +116,13 @@ impl World {
     }
 
     /// Stops a node from running until it resumes.
-    pub(super) fn hang(&mut self, node: usize) {
+    pub fn hang(&mut self, node: usize) {
         self.nodes[node].hangs = true;
         self.nodes[node].silent_since = Some(self.now);
     }
 
     /// Resumes a hung node. The messages queued in its sockets come first.
-    pub(super) fn resume(&mut self, node: usize) {
+    pub fn resume(&mut self, node: usize) {
         self.nodes[node].hangs = false;
         self.nodes[node].silent_since = None;
         while let Some(event) = self.nodes[node].waiting.pop_front() {
@@ -129,7 +132,7 @@ impl World {
     }
 
     /// Delivers an event to a node.
-    pub(super) fn step(&mut self, node: usize, event: Event) {
+    pub fn step(&mut self, node: usize, event: Event) {
         let state = &mut self.nodes[node];
         if !state.is_running {
             return;
@@ -155,14 +158,14 @@ impl World {
     }
 
     /// Runs for this long.
-    pub(super) fn run(&mut self, time: Duration) {
+    pub fn run(&mut self, time: Duration) {
         let end = self.now + time;
         self.run_until(end, |_| false);
         self.now = end;
     }
 
     /// Runs until a condition holds, for at most `most`. Returns the time taken, or `None` on timeout.
-    pub(super) fn time_until(&mut self, most: Duration, holds: impl Fn(&World) -> bool) -> Option<Duration> {
+    pub fn time_until(&mut self, most: Duration, holds: impl Fn(&World) -> bool) -> Option<Duration> {
         let start = self.now;
         self.run_until(start + most, holds).then(|| self.now - start)
     }
@@ -221,18 +224,18 @@ impl World {
     }
 
     /// The state of `seen` in the view of `by`.
-    pub(super) fn state(&self, by: usize, seen: usize) -> MemberState {
+    pub fn state(&self, by: usize, seen: usize) -> MemberState {
         self.nodes[by].core.members().state(node_id(seen))
     }
 
     /// Whether all running nodes see `seen` in `state`.
-    pub(super) fn all_see(&self, seen: usize, state: MemberState) -> bool {
+    pub fn all_see(&self, seen: usize, state: MemberState) -> bool {
         let running = |node: &usize| self.nodes[*node].is_running && !self.nodes[*node].hangs;
         (0..self.nodes.len()).filter(running).all(|by| by == seen || self.state(by, seen) == state)
     }
 
     /// Whether all nodes that run see each other up.
-    pub(super) fn is_converged(&self) -> bool {
+    pub fn is_converged(&self) -> bool {
         let running = |node: &usize| self.nodes[*node].is_running && !self.nodes[*node].hangs;
         (0..self.nodes.len()).filter(running).all(|seen| self.all_see(seen, MemberState::Up))
     }
@@ -246,7 +249,7 @@ fn core(node: usize, boot: u64, addr: &str, seed: u64) -> MembershipCore {
 }
 
 /// The event that a message causes at its receiver.
-pub(super) fn received(from: NodeId, message: Message) -> Event {
+pub fn received(from: NodeId, message: Message) -> Event {
     match message {
         Message::Gossip { wall_ms, packet, .. } => Event::Gossip { from, wall_ms, packet },
         Message::About(about) => Event::About { from, about },

@@ -1,6 +1,7 @@
-//! What a hostile node sends to the port between nodes. The torture suite uses it, too.
+//! What a hostile node sends to the port between nodes.
 //!
-//! Forgeries are encoded by the server's own types, so that they stay well-formed when the wire changes.
+//! Forgeries are encoded by the server's own types, so that they stay well-formed when the wire changes. The harness
+//! shares no code with the server, so this is a package of its own.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use troupe_shard::{ItemState, States};
 use troupe_transport::{Refusal, Subsystem};
 
 /// The partition key and the sort key of the item that is forged.
-pub(crate) const FORGED: &str = "forged";
+pub const FORGED: &str = "forged";
 
 /// Kinds of frames, see `actors/transport/frame/mod.rs`.
 const REQUEST: u8 = 2;
@@ -28,7 +29,7 @@ const PING: u8 = 6;
 const PONG: u8 = 7;
 
 /// Sends garbage, an oversized frame and a slow one after TLS and before any proof. Returns whether the node ended each connection.
-pub(crate) fn send_bad_frames(addr: SocketAddr) -> std::io::Result<bool> {
+pub fn send_bad_frames(addr: SocketAddr) -> std::io::Result<bool> {
     let mut are_ended = true;
     for bytes in [rand::random::<[u8; 4096]>().to_vec(), vec![0xff; 1 << 20]] {
         let mut stranger = Stranger::try_connect(addr, 30)?;
@@ -48,7 +49,7 @@ pub(crate) fn send_bad_frames(addr: SocketAddr) -> std::io::Result<bool> {
 
 /// Joins with `secret` and a fresh key. Then forges a merge, a repair, a read, an operator's call, the loss of the node's disk and the
 /// deletion of `bucket`, and asks for all rows. Returns what the node did wrong in its answers; `None` if the link ended early.
-pub(crate) fn forge(addr: SocketAddr, secret: &str, bucket: &str) -> Option<Vec<String>> {
+pub fn forge(addr: SocketAddr, secret: &str, bucket: &str) -> Option<Vec<String>> {
     let bucket: BucketId = bucket.parse().expect("the id of a bucket");
     let mut member = Stranger::try_connect(addr, 31).ok()?;
     member.greet(&hex::FromHex::from_hex(secret).expect("64 hex digits"), None);

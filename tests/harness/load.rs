@@ -3,6 +3,8 @@
 //! A writer has keys of its own. It replaces a value with the token of its last read, adds concurrent values without one,
 //! and deletes; a request without a clear answer may have happened or not, and stays in doubt for ever.
 
+use crate::percent::{encoded, query_of};
+use crate::{BUCKET, Client, Connection, Credentials, Item, Request, Response};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,8 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use troupe_harness::percent::{encoded, query_of};
-use troupe_harness::{BUCKET, Client, Connection, Credentials, Item, Request, Response};
 
 const KEYS_OF_A_WRITER: usize = 8;
 
@@ -37,17 +37,17 @@ struct Key {
 
 /// One writer's keys.
 #[derive(Debug)]
-pub(crate) struct Promises {
+pub struct Promises {
     pk: String,
     keys: BTreeMap<String, Key>,
-    pub(crate) acknowledged: u64,
-    pub(crate) unknown: u64,
-    pub(crate) reads: u64,
+    pub acknowledged: u64,
+    pub unknown: u64,
+    pub reads: u64,
 }
 
 /// Writers at work.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub struct Load {
     is_over: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
     writers: Vec<JoinHandle<Promises>>,
@@ -55,12 +55,12 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts writers that know all of these addresses.
-    pub(crate) fn start(writers: usize, addrs: &[SocketAddr], credentials: &Credentials, seed: u64) -> Load {
+    pub fn start(writers: usize, addrs: &[SocketAddr], credentials: &Credentials, seed: u64) -> Load {
         Load::paced(writers, addrs, credentials, seed, Duration::ZERO)
     }
 
     /// Like [`Load::start`], with a pause after each request.
-    pub(crate) fn paced(
+    pub fn paced(
         writers: usize,
         addrs: &[SocketAddr],
         credentials: &Credentials,
@@ -92,12 +92,12 @@ impl Load {
     }
 
     /// How many writes were acknowledged so far.
-    pub(crate) fn acknowledged(&self) -> u64 {
+    pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
     /// Stops the writers and returns their records. A broken promise that a writer saw fails the test.
-    pub(crate) fn finish(self) -> Vec<Promises> {
+    pub fn finish(self) -> Vec<Promises> {
         self.is_over.store(true, Ordering::Relaxed);
         self.writers.into_iter().map(|writer| writer.join().expect("no promise was broken")).collect()
     }
@@ -109,7 +109,7 @@ impl Promises {
     }
 
     /// Checks every key at one node.
-    pub(crate) fn check(&self, addr: SocketAddr, credentials: &Credentials) {
+    pub fn check(&self, addr: SocketAddr, credentials: &Credentials) {
         let client = Client::new(addr, credentials.clone(), BUCKET);
         for (sk, key) in &self.keys {
             let answer = client.call(get(&self.pk, sk, addr)).settled();

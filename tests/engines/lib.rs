@@ -1,11 +1,12 @@
 //! Engines with memory stores and a memory network, all on one thread.
+//!
+//! This is no part of the test kit, because the unit tests of every crate would then wait for the engine to compile.
 
-// The benchmark `scale` includes this file too.
-#[path = "slow_disk.rs"]
 mod slow_disk;
 
+pub use slow_disk::SlowDisk;
+
 use actix::prelude::{Arbiter, ArbiterHandle, System};
-use slow_disk::SlowDisk;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,35 +33,35 @@ use troupe_test_kit::network::MemoryNetwork;
 use troupe_test_kit::store::{MemoryStore, memory_store};
 use troupe_transport::{Environment, Peers};
 
-pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
+pub const BUCKET: BucketId = BucketId([1; 32]);
 
 /// A timeout that only a hanging test reaches.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(20);
 
-pub(crate) struct Node {
-    pub(crate) id: NodeId,
-    pub(crate) control: Control,
-    pub(crate) shards: Shards,
-    pub(crate) replicas: Replicas,
-    pub(crate) store: Arc<MemoryStore>,
-    pub(crate) disk: SlowDisk,
+pub struct Node {
+    pub id: NodeId,
+    pub control: Control,
+    pub shards: Shards,
+    pub replicas: Replicas,
+    pub store: Arc<MemoryStore>,
+    pub disk: SlowDisk,
 }
 
-pub(crate) struct Cluster {
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) network: MemoryNetwork,
-    pub(crate) layout: Layout,
+pub struct Cluster {
+    pub nodes: Vec<Node>,
+    pub network: MemoryNetwork,
+    pub layout: Layout,
 }
 
 /// Runs a test with three replicas, and a fourth node that is a gateway only.
-pub(crate) fn with_cluster(story: impl AsyncFnOnce(Cluster)) {
+pub fn with_cluster(story: impl AsyncFnOnce(Cluster)) {
     with_nodes(3, 4, async |cluster| {
         tokio::time::timeout(PATIENCE * 15, story(cluster)).await.expect("the story ends");
     });
 }
 
 /// The same with this many nodes, of which the first ones have a capacity. Three replicas, or one of a single node.
-pub(crate) fn with_nodes(storage: u8, nodes: u8, story: impl AsyncFnOnce(Cluster)) {
+pub fn with_nodes(storage: u8, nodes: u8, story: impl AsyncFnOnce(Cluster)) {
     System::new().block_on(async { story(Cluster::start(storage, nodes).await).await });
 }
 
@@ -68,7 +69,7 @@ fn layout(storage: u8, nodes: u8) -> Layout {
     layout_of_copies(storage, nodes, storage.min(3))
 }
 
-pub(crate) fn layout_of_copies(storage: u8, nodes: u8, copies: u8) -> Layout {
+pub fn layout_of_copies(storage: u8, nodes: u8, copies: u8) -> Layout {
     let role = |number| NodeRole {
         zone: format!("zone{number}"),
         capacity_bytes: (number < storage).then_some(1_000_000_000),
@@ -86,15 +87,15 @@ fn node_id(number: u8) -> NodeId {
 }
 
 impl Cluster {
-    pub(crate) async fn start(storage: u8, nodes: u8) -> Cluster {
+    pub async fn start(storage: u8, nodes: u8) -> Cluster {
         Cluster::start_with_limits(storage, nodes, ShardLimits::default()).await
     }
 
-    pub(crate) async fn start_with_limits(storage: u8, nodes: u8, limits: ShardLimits) -> Cluster {
+    pub async fn start_with_limits(storage: u8, nodes: u8, limits: ShardLimits) -> Cluster {
         Cluster::without_background(layout(storage, nodes), nodes, limits).await
     }
 
-    pub(crate) async fn with_layout(layout: Layout, nodes: u8) -> Cluster {
+    pub async fn with_layout(layout: Layout, nodes: u8) -> Cluster {
         Cluster::without_background(layout, nodes, ShardLimits::default()).await
     }
 
@@ -108,7 +109,7 @@ impl Cluster {
     }
 
     /// Each node sends through the transport that `links` makes for it.
-    pub(crate) async fn start_with_anti_entropy(
+    pub async fn start_with_anti_entropy(
         storage: u8,
         nodes: u8,
         links: impl Fn(&MemoryNetwork, NodeId) -> Peers,
@@ -165,20 +166,20 @@ impl Cluster {
     }
 
     /// Cuts node `at` off from all others.
-    pub(crate) fn sever(&self, at: usize) {
+    pub fn sever(&self, at: usize) {
         for other in self.nodes.iter().filter(|other| other.id != self.nodes[at].id) {
             self.network.sever(self.nodes[at].id, other.id);
         }
     }
 
-    pub(crate) fn reconnect(&self, at: usize) {
+    pub fn reconnect(&self, at: usize) {
         for other in self.nodes.iter().filter(|other| other.id != self.nodes[at].id) {
             self.network.reconnect(self.nodes[at].id, other.id);
         }
     }
 
     /// Writes through node `at`.
-    pub(crate) async fn write(
+    pub async fn write(
         &self,
         at: usize,
         sort_key: &str,
@@ -188,7 +189,7 @@ impl Cluster {
         self.write_to(at, "pk", sort_key, context, Value::Bytes(value.as_bytes().to_vec().into())).await
     }
 
-    pub(crate) async fn write_to(
+    pub async fn write_to(
         &self,
         at: usize,
         partition_key: &str,
@@ -208,7 +209,7 @@ impl Cluster {
     }
 
     /// Writes at one replica only.
-    pub(crate) async fn write_only_at(&self, at: usize, sort_key: &str, context: Context, value: &str) {
+    pub async fn write_only_at(&self, at: usize, sort_key: &str, context: Context, value: &str) {
         let partition = partition("pk");
         let node = &self.nodes[at];
         let shard = partition.shard();
@@ -226,12 +227,12 @@ impl Cluster {
     }
 
     /// Reads an item through node `at`.
-    pub(crate) async fn item(&self, at: usize, sort_key: &str) -> Result<Item<'static>, ReadError> {
+    pub async fn item(&self, at: usize, sort_key: &str) -> Result<Item<'static>, ReadError> {
         self.item_of(at, "pk", sort_key).await
     }
 
     /// The same in any partition.
-    pub(crate) async fn item_of(
+    pub async fn item_of(
         &self,
         at: usize,
         partition_key: &str,
@@ -248,17 +249,17 @@ impl Cluster {
     }
 
     /// The values of an item, read through node `at`.
-    pub(crate) async fn values(&self, at: usize, sort_key: &str) -> Result<Vec<String>, ReadError> {
+    pub async fn values(&self, at: usize, sort_key: &str) -> Result<Vec<String>, ReadError> {
         Ok(texts(&self.item(at, sort_key).await?))
     }
 
     /// What one replica holds of an item.
-    pub(crate) fn held(&self, at: usize, sort_key: &str) -> Vec<String> {
+    pub fn held(&self, at: usize, sort_key: &str) -> Vec<String> {
         texts(&self.held_of(at, "pk", sort_key))
     }
 
     /// The same in any partition.
-    pub(crate) fn held_of(&self, at: usize, partition_key: &str, sort_key: &str) -> Item<'static> {
+    pub fn held_of(&self, at: usize, partition_key: &str, sort_key: &str) -> Item<'static> {
         let key = ItemKey {
             partition: partition(partition_key).hash,
             sort_key: SortKey::new(sort_key).expect("nothing fails here"),
@@ -270,11 +271,7 @@ impl Cluster {
     }
 
     /// Reads a range through node `at`, a few items at a time.
-    pub(crate) async fn range(
-        &self,
-        at: usize,
-        range: KeyRange,
-    ) -> Result<Vec<(String, Vec<String>)>, ReadError> {
+    pub async fn range(&self, at: usize, range: KeyRange) -> Result<Vec<(String, Vec<String>)>, ReadError> {
         let limits = PageLimits { items_max: 3, ..PageLimits::default() };
         let filter = ItemFilter { with_tombstones: false, ..ItemFilter::default() };
         let mut reader = ItemsReader::new(Selection::Range(range), filter, None);
@@ -292,7 +289,7 @@ impl Cluster {
     }
 
     /// Reads the index through node `at`.
-    pub(crate) async fn index(&self, at: usize) -> Result<Vec<(String, PartitionCounters)>, ReadError> {
+    pub async fn index(&self, at: usize) -> Result<Vec<(String, PartitionCounters)>, ReadError> {
         let mut pages = self.nodes[at].replicas.index(BUCKET, KeyRange::all(), None);
         let mut listed = Vec::new();
         loop {
@@ -346,7 +343,7 @@ impl Node {
 }
 
 /// Polls a condition that depends on several nodes.
-pub(crate) async fn until(is_so: impl Fn() -> bool) {
+pub async fn until(is_so: impl Fn() -> bool) {
     let polling = async {
         while !is_so() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -355,11 +352,11 @@ pub(crate) async fn until(is_so: impl Fn() -> bool) {
     tokio::time::timeout(PATIENCE * 3, polling).await.expect("the condition comes true");
 }
 
-pub(crate) fn partition(key: &str) -> Partition {
+pub fn partition(key: &str) -> Partition {
     Partition::new(BUCKET, PartitionKey::new(key).expect("nothing fails here"))
 }
 
-pub(crate) fn texts(item: &Item<'_>) -> Vec<String> {
+pub fn texts(item: &Item<'_>) -> Vec<String> {
     let values = item.values().into_iter();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("nothing fails here");
     let mut texts: Vec<_> = values.map(|value| value.bytes().map_or("(deleted)".to_owned(), text)).collect();

@@ -10,7 +10,7 @@ use troupe_store::lane::PersistAll;
 
 /// The switch of one disk.
 #[derive(Clone, Default)]
-pub(crate) struct SlowDisk {
+pub struct SlowDisk {
     resumes_at: Rc<Cell<Option<Instant>>>,
     flush: Rc<Cell<Duration>>,
 }
@@ -47,12 +47,12 @@ impl SlowDisk {
     }
 
     /// Makes each commit take this long from now on.
-    pub(crate) fn set_flush(&self, time: Duration) {
+    pub fn set_flush(&self, time: Duration) {
         self.flush.set(time);
     }
 
     /// Commits nothing for this long from now on.
-    pub(crate) fn stall(&self, time: Duration) {
+    pub fn stall(&self, time: Duration) {
         self.resumes_at.set(Some(Instant::now() + time));
     }
 }

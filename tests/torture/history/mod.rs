@@ -178,5 +178,4 @@ impl Batch {
 }
 
 #[cfg(test)]
-#[path = "history_tests.rs"]
 mod tests;
