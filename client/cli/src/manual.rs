@@ -6,10 +6,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 
-use crate::connection;
 use crate::failure::Failure;
 use crate::session::Session;
 
@@ -46,16 +44,6 @@ impl Completions {
 /// If the script of [`Completions`] started this process, prints the candidates and exits.
 pub(crate) fn complete(command: fn() -> Command) {
     CompleteEnv::with_factory(command).var(COMPLETE).bin(NAME).completer(NAME).complete();
-}
-
-/// The names of the profiles, for Tab.
-pub(crate) fn profile_names() -> ArgValueCandidates {
-    ArgValueCandidates::new(|| {
-        let file = connection::profile_path(&connection::environment)
-            .and_then(|path| connection::load_profiles(&path).ok())
-            .unwrap_or_default();
-        file.profile.into_keys().map(CompletionCandidate::new).collect()
-    })
 }
 
 /// Write the man pages into a directory

@@ -8,6 +8,7 @@ use crate::expiry::Expiry;
 use crate::item::{Entry, IntoData, Item};
 use crate::poll::{self, Changes, PollRange};
 use crate::range::{KeyRange, Page, check_bounds};
+use crate::setting::cleaned;
 use crate::token::{CausalityToken, SeenMarker};
 use std::time::Duration;
 
@@ -23,11 +24,37 @@ pub struct Bucket {
     pub(crate) name: String,
 }
 
-impl Bucket {
-    pub(crate) fn new(client: K2vClient, name: String) -> Self {
-        Self { client, name }
+impl K2vClient {
+    /// A handle on one bucket. Surrounding white space is removed from the name, as from the other settings.
+    #[must_use]
+    pub fn bucket(&self, name: impl Into<String>) -> Bucket {
+        Bucket { client: self.clone(), name: cleaned(&name.into()).to_owned() }
     }
 
+    /// [`Bucket::read_item`] in one step, as Garage's guide calls it.
+    pub async fn read_item(
+        &self,
+        bucket: impl AsRef<str>,
+        pk: impl AsRef<str>,
+        sk: impl AsRef<str>,
+    ) -> Result<Item, Error> {
+        self.bucket(bucket.as_ref()).read_item(pk, sk).await
+    }
+
+    /// [`Bucket::insert_item`] in one step, as Garage's guide calls it.
+    pub async fn insert_item(
+        &self,
+        bucket: impl AsRef<str>,
+        pk: impl AsRef<str>,
+        sk: impl AsRef<str>,
+        value: impl IntoData,
+        token: Option<&CausalityToken>,
+    ) -> Result<(), Error> {
+        self.bucket(bucket.as_ref()).insert_item(pk, sk, value, token).await
+    }
+}
+
+impl Bucket {
     /// The name of the bucket.
     #[must_use]
     pub fn name(&self) -> &str {

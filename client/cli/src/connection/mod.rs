@@ -7,8 +7,8 @@
 mod profile;
 
 use crate::failure::Failure;
-use crate::manual::profile_names;
 use clap::Args;
+use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
 use k2v_client::{ConnectionUrl, K2vClient, RepeatWrites, RetryPolicy, limits};
 use std::collections::BTreeMap;
 use std::fs;
@@ -91,6 +91,14 @@ pub(crate) const NAMES: Names = Names {
 /// Reads an environment variable. A trailing line end is removed, and an empty variable counts as unset.
 pub(crate) fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// The names of the profiles, for Tab.
+pub(crate) fn profile_names() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| {
+        let file = profile_path(&environment).and_then(|path| load_profiles(&path).ok()).unwrap_or_default();
+        file.profile.into_keys().map(CompletionCandidate::new).collect()
+    })
 }
 
 /// Whether an environment variable is set, but empty.

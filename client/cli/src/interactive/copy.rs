@@ -1,8 +1,7 @@
 //! `copy`: a bucket from one server to another.
 
-use crate::connection::{self, Connection, ConnectionOptions, Names, Secret, Setting};
+use crate::connection::{self, Connection, ConnectionOptions, Names, Secret, Setting, profile_names};
 use crate::failure::Failure;
-use crate::manual::profile_names;
 use crate::output::count;
 use crate::session::Session;
 use crate::terminal;

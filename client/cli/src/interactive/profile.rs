@@ -1,9 +1,8 @@
 //! `profile`: named servers.
 
-use crate::connection::{self, NAMES, Profile, Secret};
+use crate::connection::{self, NAMES, Profile, Secret, profile_names};
 use crate::encoding::text_of;
 use crate::failure::Failure;
-use crate::manual::profile_names;
 use crate::output::{Cell, Column, Format, Listing, Row, key, text};
 use crate::session::Session;
 use clap::{Args, Subcommand};

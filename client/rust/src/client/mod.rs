@@ -8,18 +8,14 @@ mod send;
 pub use builder::ClientBuilder;
 pub(crate) use send::CallResponse;
 
-use crate::bucket::Bucket;
 use crate::call::{CAUSALITY_TOKEN, Call};
 use crate::endpoint_pool::{Endpoint, EndpointPool};
 use crate::error::Error;
 use crate::expiry::unix_seconds;
 use crate::http_client::HttpClient;
-use crate::item::{IntoData, Item};
 use crate::limits;
 use crate::retry::RetryPolicy;
-use crate::setting::cleaned;
 use crate::sign::{Signer, ToSign};
-use crate::token::CausalityToken;
 use crate::trace::TraceSource;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, DATE, HOST, USER_AGENT};
@@ -58,34 +54,6 @@ struct Inner {
 }
 
 impl K2vClient {
-    /// A handle on one bucket. Surrounding white space is removed from the name, as from the other settings.
-    #[must_use]
-    pub fn bucket(&self, name: impl Into<String>) -> Bucket {
-        Bucket::new(self.clone(), cleaned(&name.into()).to_owned())
-    }
-
-    /// [`Bucket::read_item`] in one step, as Garage's guide calls it.
-    pub async fn read_item(
-        &self,
-        bucket: impl AsRef<str>,
-        pk: impl AsRef<str>,
-        sk: impl AsRef<str>,
-    ) -> Result<Item, Error> {
-        self.bucket(bucket.as_ref()).read_item(pk, sk).await
-    }
-
-    /// [`Bucket::insert_item`] in one step, as Garage's guide calls it.
-    pub async fn insert_item(
-        &self,
-        bucket: impl AsRef<str>,
-        pk: impl AsRef<str>,
-        sk: impl AsRef<str>,
-        value: impl IntoData,
-        token: Option<&CausalityToken>,
-    ) -> Result<(), Error> {
-        self.bucket(bucket.as_ref()).insert_item(pk, sk, value, token).await
-    }
-
     /// The underlying HTTP client, to share its connections with another [`K2vClient`].
     #[must_use]
     pub fn http_client(&self) -> &HttpClient {

@@ -4,49 +4,26 @@
 //! key's archive keeps what the control plane has no room for.
 
 use super::request::{null_is_false, parse};
+use super::revocation_queue::WaitingCall;
 use super::service::{Admitted, Outcome, Service};
 use crate::edge;
 use crate::http::error::ApiError;
-use crate::http::limits::{
-    ISSUED_AHEAD_MS_MAX, REVOCATION_ARCHIVE_TIMEOUT, REVOCATION_PAUSE, REVOCATIONS_PER_DECREE_MAX,
-};
+use crate::http::limits::{ISSUED_AHEAD_MS_MAX, REVOCATION_ARCHIVE_TIMEOUT, REVOCATION_PAUSE};
 use actix_web::HttpResponse;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::json;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use troupe_audit::{AuditLine, Initiator};
-use troupe_base::account::{Account, FairQueue};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::WRITE_TIMEOUT_S;
 use troupe_base::request_context::{RequestContext, on_account};
-use troupe_control::{Command, KeyId, Revocation};
+use troupe_control::{Command, Revocation};
 use troupe_replication::revocation_archive;
-
-/// The calls that wait at this node. Keys take turns, and take one place in the control plane's queue together, so that
-/// operators do not wait behind them. Each call has a connection, which bounds their number.
-#[derive(Default)]
-pub(crate) struct RevocationQueue(Mutex<QueueState>);
-
-#[derive(Default)]
-struct QueueState {
-    calls: FairQueue<WaitingCall>,
-    is_served: bool,
-}
-
-struct WaitingCall {
-    key: KeyId,
-    revocation: Revocation,
-    initiator: Initiator,
-    context: RequestContext,
-    /// Dropped if the decree fails.
-    confirm: oneshot::Sender<()>,
-}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -90,9 +67,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let initiator = Initiator { who: "key".to_owned(), via: "k2v", from: edge::client_address(request.head) };
     let context = RequestContext::current().unwrap_or_default();
     let (confirm, confirmed) = oneshot::channel();
-    let mut queue = service.revocations.lock();
-    queue.calls.push(Some(account), WaitingCall { key, revocation, initiator, context, confirm });
-    if !std::mem::replace(&mut queue.is_served, true) {
+    if service.revocations.push(account, WaitingCall { key, revocation, initiator, context, confirm }) {
         actix_rt::spawn(serve_queue(service.clone()));
     }
     Outcome::later(async move {
@@ -128,24 +103,6 @@ async fn decide(service: &Service, calls: Vec<WaitingCall>) {
             // The caller may have hung up.
             let _ = call.confirm.send(());
         }
-    }
-}
-
-impl RevocationQueue {
-    /// The first calls of the key whose turn it is. After `None`, the next call starts another task.
-    fn next_calls(&self) -> Option<(Option<Account>, Vec<WaitingCall>)> {
-        let mut queue = self.lock();
-        queue.calls.extract(|call| call.confirm.is_closed());
-        queue.is_served = !queue.calls.is_empty();
-        let (account, first) = queue.calls.pop()?;
-        let mut places = 1..REVOCATIONS_PER_DECREE_MAX;
-        let mut calls = queue.calls.extract(|call| call.key == first.key && places.next().is_some());
-        calls.insert(0, first);
-        Some((account, calls))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,7 +3,7 @@
 use super::garage_tokens::write_context;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use super::quotas::{self, LimitedCaller};
-use super::revoke::RevocationQueue;
+use super::revocation_queue::RevocationQueue;
 use super::transactor::{Transactor, idempotency, set_if, transaction_of};
 use crate::budget::Budget;
 use crate::call::{Access, Call};
