@@ -40,18 +40,29 @@ pub(crate) fn transaction(body: TransactionBody) -> Transaction {
     Transaction { partition: partition("pk"), once: None, body, answer_bytes_max: 1 << 16, quota: None }
 }
 
-impl Cluster {
-    pub(crate) async fn decide(&self, at: usize, operations: Vec<ItemOperation>) -> RequestOutcome {
+/// The leaders of the shard under test, and their proposals.
+pub(crate) trait Leading {
+    async fn decide(&self, at: usize, operations: Vec<ItemOperation>) -> RequestOutcome;
+
+    /// The replicas in the order in which they lead.
+    fn leaders(&self) -> Vec<usize>;
+
+    /// Has a replica accept the creation of `key`, as if the leader had failed after that.
+    async fn leave_open(&self, at: usize, key: &str);
+
+    async fn await_no_open_proposal(&self);
+}
+
+impl Leading for Cluster {
+    async fn decide(&self, at: usize, operations: Vec<ItemOperation>) -> RequestOutcome {
         self.nodes[at].replicas.transact(Arc::new(transaction(TransactionBody::Operations(operations)))).await
     }
 
-    /// The replicas in the order in which they lead.
-    pub(crate) fn leaders(&self) -> Vec<usize> {
+    fn leaders(&self) -> Vec<usize> {
         let at = |id| self.nodes.iter().position(|node| node.id == id).expect("a node of this cluster");
         self.layout.leaders(shard()).map(at).collect()
     }
 
-    /// Has a replica accept the creation of `key`, as if the leader had failed after that.
     async fn leave_open(&self, at: usize, key: &str) {
         let ballot = RegisterBallot { round: 7, leader: 7 };
         let mut item = Item::empty();

@@ -1,6 +1,6 @@
 //! How long clients go without success when one node hangs, in paused time.
 
-use crate::conditional::write_if;
+use crate::conditional::{Leading, write_if};
 use crate::queues::{GAP_MAX, simulate, take};
 use futures_util::future::{join, join_all, join3};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! A backup's hold of batches, while links are cut, nodes die and clients hang up.
 
-use crate::conditional::{transaction, write_if};
+use crate::conditional::{Leading, transaction, write_if};
 use crate::queues::simulate;
 use futures_util::FutureExt;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Changes of the leader on slow disks and long links, in paused time.
 
-use crate::conditional::operation;
+use crate::conditional::{Leading, operation};
 use crate::queues::{GAP_MAX, simulate};
 use futures_util::future::{join, join_all};
 use std::cell::RefCell;

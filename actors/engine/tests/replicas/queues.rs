@@ -1,7 +1,7 @@
 //! Takes and conditional writes through the real shells, under one seed and with paused time. The oracle checks safety
 //! (each job is taken once) and liveness (no outcome is unknown, and no client waits long).
 
-use crate::conditional::{transaction, write_if};
+use crate::conditional::{Leading, transaction, write_if};
 use actix::prelude::System;
 use futures_util::future::{join, join_all, join3};
 use rand::rngs::StdRng;

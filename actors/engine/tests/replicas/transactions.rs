@@ -1,6 +1,6 @@
 //! Operations, request ids and leased takes through the real shells, with one replica and with three, in paused time.
 
-use crate::conditional::{operation, transaction, write_if};
+use crate::conditional::{Leading, operation, transaction, write_if};
 use crate::queues::{simulate, simulate_with_limits};
 use futures_util::future::{join, join_all};
 use std::cell::Cell;
@@ -63,12 +63,23 @@ fn name_and_attempts(job: &OperationResult) -> (&str, u32) {
     JobKey::parse(key_of(job)).map(|key| (key.name, key.attempts)).expect("the key of a job")
 }
 
-impl Cluster {
+/// Transactions on the shard under test.
+trait Transacting {
+    async fn send(&self, at: usize, transaction: &Transaction) -> RequestOutcome;
+
+    /// Delays each message by this long.
+    fn spread(&self, delay: Duration);
+
+    async fn apply(&self, operation: ItemOperation) -> OperationResult;
+
+    async fn lease(&self, at: usize) -> Option<OperationResult>;
+}
+
+impl Transacting for Cluster {
     async fn send(&self, at: usize, transaction: &Transaction) -> RequestOutcome {
         self.nodes[at % self.nodes.len()].replicas.transact(Arc::new(transaction.clone())).await
     }
 
-    /// Delays each message by this long.
     fn spread(&self, delay: Duration) {
         for (from, to) in self.nodes.iter().flat_map(|from| self.nodes.iter().map(move |to| (from, to))) {
             self.network.delay(from.id, to.id, delay);
