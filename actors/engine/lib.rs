@@ -32,10 +32,10 @@ use troupe_membership::incarnation::IncarnationHandle;
 use troupe_membership::incarnation::actor::{CommitPositions, OpenedIncarnation};
 use troupe_membership::{About, MemberId, Membership};
 use troupe_replication::Replicas;
-use troupe_replication::transact::outcomes::keep_purging;
 use troupe_shard::{MergeServer, ShardLimits, ShardParts, Shards};
 use troupe_store::lane::LaneHandle;
 use troupe_store::{Snapshot, Store, StoreError};
+use troupe_transactions::outcomes::keep_purging;
 use troupe_transport::{Environment, Peers, Services, Subsystem};
 
 /// A node's running actors. Cheap to clone.

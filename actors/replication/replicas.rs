@@ -1,36 +1,35 @@
 //! The entry point for all reads and writes.
 
-use super::admission::{AdmittedWrite, NotAdmitted, cost_of};
-use super::batch_gate::RunningBatch;
-use super::bucket_watch::{BucketWatch, LoggedChanges};
-use super::error::ReadError;
-use super::index::IndexPages;
-use super::item_read::core::ReplicaItem;
-use super::item_read::{self, remote_state};
-use super::poll::QuorumSubscription;
-use super::quota::{CallerQuotas, QuotaReservation, QuotaScope, WriteDemand};
-use super::range_poll::RangeChanges;
-use super::range_read;
-use super::range_read::core::{ItemsReader, ReadProgress};
-use super::range_read::cursor::{PageBudget, PageLimits};
-use super::repair::{RepairTime, encode};
-use super::router::{ReplicaCounts, Router};
-use super::service::{Operations, ReplicaService};
-use super::totals::{self, CollectedTotals, RangeTotals};
-use super::transact::outcomes::OutcomePool;
-use super::transact::shell::finish_idle_proposals;
-use super::transact::{RequestOutcome, TakeKind, TakeWaiter, Transaction};
-use super::write::Writer;
+use crate::quota::{CallerQuotas, QuotaReservation, QuotaScope, QuotaScopes, WriteDemand};
+use crate::service::ReplicaService;
+use crate::totals::{self, CollectedTotals, RangeTotals};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::sync::watch;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
-use troupe_base::request_context::current_account;
 use troupe_causality::{Item, SeenMarker};
 use troupe_control::layout::{CurrentLayout, Layout};
+use troupe_polls::bucket_watch::{LoggedChanges, WatchedBuckets};
+use troupe_polls::feed::{BucketFeed, BucketPosition, PartitionsFeed};
+use troupe_polls::poll::ReadSetSubscription;
+use troupe_polls::range_poll::{RangeChanges, marker_renewal};
+use troupe_quorum::index::IndexPages;
+use troupe_quorum::item_read::core::ReplicaItem;
+use troupe_quorum::item_read::{self, remote_state};
+use troupe_quorum::message::transaction::{OutcomePool, RequestOutcome, TakeKind, Transaction};
+use troupe_quorum::page::items::{ItemsReader, ReadProgress};
+use troupe_quorum::page::{PageBudget, PageLimits};
+use troupe_quorum::repair::{RepairTime, encode};
+use troupe_quorum::router::{ReplicaCounts, Router};
+use troupe_quorum::subscription::QuorumSubscription;
+use troupe_quorum::write::Writer;
+use troupe_quorum::{ReadError, range_read};
 use troupe_shard::{BatchPart, ItemWrite, LogPosition, Quota, Receipt, Shards, Watched, WriteError};
 use troupe_store::range::KeyRange;
+use troupe_transactions::batch_gate::RunningBatch;
+use troupe_transactions::{AdmittedWrite, TakeWaiter, Transactions};
 use troupe_transport::Peers;
 
 /// The replicas of all shards, as one node reaches them. Cheap to clone. Every wait for another node has a deadline.
@@ -39,6 +38,13 @@ pub struct Replicas {
     operations: Arc<Operations>,
     repair_time: RepairTime,
     quota: Option<Arc<Quota>>,
+}
+
+struct Operations {
+    router: Arc<Router>,
+    transactions: Arc<Transactions>,
+    watched_buckets: WatchedBuckets,
+    quotas: QuotaScopes,
 }
 
 impl Replicas {
@@ -54,11 +60,10 @@ impl Replicas {
         layouts: CurrentLayout,
     ) -> (Replicas, ReplicaService) {
         let router = Arc::new(Router::new(node, shards, peers, layouts));
-        let operations = Arc::new(Operations::new(Arc::clone(&router)));
-        let queues = operations.leader_queues.clone();
-        let accepted = router.shards().proposal_accepted();
-        router.spawn(finish_idle_proposals(Arc::downgrade(&router), queues, accepted));
-        let service = ReplicaService::new(Arc::clone(&operations));
+        let transactions = Arc::new(Transactions::start(Arc::clone(&router)));
+        let service = ReplicaService::new(Arc::clone(&router), Arc::clone(&transactions));
+        let (watched_buckets, quotas) = Default::default();
+        let operations = Arc::new(Operations { router, transactions, watched_buckets, quotas });
         (Replicas { operations, repair_time: RepairTime::BeforeAnswer, quota: None }, service)
     }
 
@@ -107,9 +112,9 @@ impl Replicas {
         self.router().shards().time()
     }
 
-    /// The age at which a follower's seen marker is replaced: half of the time for which every replica accepts it.
+    /// See [`marker_renewal`].
     pub fn marker_renewal(&self) -> std::time::Duration {
-        std::time::Duration::from_millis(self.router().shards().limits().tombstone_delay_ms / 4)
+        marker_renewal(self.router())
     }
 
     /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them. Returns a
@@ -151,7 +156,7 @@ impl Replicas {
     /// # Errors
     /// [`WriteError`] says whether this copy of the request may have taken effect.
     pub async fn transact(&self, transaction: Arc<Transaction>) -> RequestOutcome {
-        let outcome = self.operations.transactions().run(&transaction).await;
+        let outcome = self.operations.transactions.run(&transaction).await;
         if transaction.operations().iter().any(|operation| operation.condition.is_some()) {
             self.router().counts().written_conditionally(outcome.as_ref().err());
         }
@@ -160,8 +165,7 @@ impl Replicas {
 
     /// A way to wait for an item, for a take that has found none.
     pub fn take_waiter(&self, partition: &Partition, kind: &TakeKind) -> TakeWaiter {
-        let Operations { router, leader_queues, waiter_lines, .. } = &*self.operations;
-        waiter_lines.waiter(Arc::clone(router), leader_queues.clone(), partition, kind)
+        self.operations.transactions.take_waiter(partition, kind)
     }
 
     /// Reads an item at a quorum and passes it to `render`, which may borrow from a snapshot. An item without siblings does
@@ -287,7 +291,7 @@ impl Replicas {
 
     /// The bytes of a pool's outcomes that this node has recorded as a leader, and that are not purged yet.
     pub fn own_outcome_bytes(&self, pool: OutcomePool) -> u64 {
-        self.operations.leader_queues.outcomes().bytes(pool)
+        self.operations.transactions.leaders.outcomes().bytes(pool)
     }
 
     /// The same for all nodes that respond.
@@ -297,7 +301,7 @@ impl Replicas {
 
     /// A bucket in which this node has lately refused an outcome, because a pool had no room for it.
     pub fn short_of_outcomes(&self) -> Option<BucketId> {
-        self.operations.leader_queues.outcomes().short_bucket()
+        self.operations.transactions.leaders.outcomes().short_bucket()
     }
 
     /// Subscribes at a read quorum. Every write that is acknowledged after this returns wakes the subscription.
@@ -329,30 +333,30 @@ impl Replicas {
         range: KeyRange,
         seen: SeenMarker,
     ) -> Result<RangeChanges, ReadError> {
-        RangeChanges::new(Arc::clone(self.router()), partition.clone(), range, seen).await
+        RangeChanges::new(self.router(), partition, range, seen).await
     }
 
-    /// Watches the partitions of a bucket that begin with `prefix`, from the `positions` of an earlier watch.
-    pub(super) fn watch_bucket(
+    /// See [`ReadSetSubscription::new`].
+    pub async fn subscribe_at_read_set(
         &self,
-        bucket: BucketId,
-        prefix: String,
-        positions: &[LogPosition],
-    ) -> BucketWatch {
-        BucketWatch::new(self.router(), &self.operations.watched_buckets, bucket, prefix, positions)
+        layout_changes: watch::Receiver<()>,
+        watched: &Watched,
+    ) -> Result<ReadSetSubscription, ReadError> {
+        ReadSetSubscription::new(self.router(), layout_changes, watched).await
     }
 
-    /// Starts to read items that a [`BucketWatch`] has named. They are read at every reachable replica, because a quorum
-    /// may still lack the commit that one of them has logged. The read's marker is empty.
-    ///
-    /// # Errors
-    /// [`ReadError::Unavailable`].
-    pub(super) fn changed_items(
+    /// See [`BucketFeed::new`].
+    pub fn bucket_feed(&self, bucket: BucketId, prefix: String, position: BucketPosition) -> BucketFeed {
+        BucketFeed::new(Arc::clone(self.router()), &self.operations.watched_buckets, bucket, prefix, position)
+    }
+
+    /// See [`PartitionsFeed::new`].
+    pub fn partitions_feed(
         &self,
-        partition: &Partition,
-        keys: &BTreeSet<SortKey>,
-    ) -> Result<RangeChanges, ReadError> {
-        RangeChanges::of_keys(Arc::clone(self.router()), partition.clone(), keys)
+        layout_changes: watch::Receiver<()>,
+        partitions: impl IntoIterator<Item = (Partition, Option<SeenMarker>)>,
+    ) -> PartitionsFeed {
+        PartitionsFeed::new(Arc::clone(self.router()), layout_changes, partitions)
     }
 
     /// What has changed in a bucket since `positions`, up to about `bytes_max` of keys. Unlike a feed, it costs writers no
@@ -366,7 +370,11 @@ impl Replicas {
         positions: &[LogPosition],
         bytes_max: usize,
     ) -> Result<LoggedChanges, ReadError> {
-        self.watch_bucket(bucket, String::new(), positions).collect(bytes_max).await
+        self.operations
+            .watched_buckets
+            .watch(self.router(), bucket, String::new(), positions)
+            .collect(bytes_max)
+            .await
     }
 
     /// Reads a page of the items that [`Replicas::logged_changes`] has named, at every replica: a quorum may still lack the
@@ -390,15 +398,13 @@ impl Replicas {
     /// # Errors
     /// [`WriteError::Overloaded`].
     pub async fn admit(&self, parts: &[BatchPart]) -> Result<Option<AdmittedWrite>, WriteError> {
-        let requests = || self.router().shards().client_requests();
-        let turn = self.operations.admission.enter(current_account(), || cost_of(parts), requests);
-        turn.await.map_err(|NotAdmitted| WriteError::Overloaded)
+        self.operations.transactions.admit_batch(parts).await
     }
 
     /// Call it before writes that a backup must hold together. It waits while the bucket's batches are held, at most for
-    /// [`crate::BATCH_HOLD`].
+    /// [`troupe_transactions::batch_gate::BATCH_HOLD`].
     pub async fn begin_batch(&self, bucket: BucketId) -> RunningBatch {
-        self.operations.batch_gate.enter(bucket).await
+        self.operations.transactions.batch_gate.enter(bucket).await
     }
 
     /// Whether this node was cut off since `batch` began, and has returned. A backup may then have read a part of a plain
@@ -410,12 +416,12 @@ impl Replicas {
     /// Holds back a bucket's new batches at those of `nodes` that can be reached, and returns whether the running ones have
     /// ended. `hold` is a random number. Release it also after a failure.
     pub async fn hold_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
-        self.operations.transactions().set_hold(nodes, bucket, hold, true).await
+        self.operations.transactions.set_hold(nodes, bucket, hold, true).await
     }
 
     /// Ends a hold, and returns whether it has lasted at all of `nodes` that can be reached, while none of their links changed.
     pub async fn release_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
-        self.operations.transactions().set_hold(nodes, bucket, hold, false).await
+        self.operations.transactions.set_hold(nodes, bucket, hold, false).await
     }
 
     /// Whether requests are sent to this node at present.
@@ -432,13 +438,34 @@ impl Replicas {
         partition: &Partition,
         sort_key: &SortKey,
     ) -> Result<(), ReplaceRowError> {
-        replace(self.router(), partition, sort_key).await
+        let router = self.router();
+        // Held until the row is stored.
+        let layout = router.layout();
+        let mut others = layout.holders(partition.shard());
+        others.remove(&router.node());
+        if others.is_empty() {
+            return Err(ReplaceRowError::Sole);
+        }
+        let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
+        let votes =
+            join_all(others.into_iter().map(|node| remote_state(router, node, &key, usize::MAX))).await;
+        let votes: Vec<_> = votes.into_iter().collect::<Option<_>>().ok_or(ReplaceRowError::Unavailable)?;
+        // An incomplete replica may be waiting for this very item, so its state is merged, too. One replica must be complete.
+        if !votes.iter().any(|vote| vote.counts) {
+            return Err(ReplaceRowError::Incomplete);
+        }
+        let states: Option<Vec<ReplicaItem>> = votes.into_iter().map(|vote| vote.reply.ok()).collect();
+        let merged = states.as_ref().and_then(ReplicaItem::merge_all).ok_or(ReplaceRowError::Unavailable)?;
+        Ok(router
+            .shards()
+            .replace_damaged_rows(partition.shard(), encode(partition, [(sort_key, &merged)]))
+            .await?)
     }
 
     /// Sends other nodes' writes and transactions to other replicas from now on, and waits for those that have begun here. A
     /// node calls this before it closes its links, so that its stop leaves no outcome unknown.
     pub async fn drain(&self) {
-        self.router().calls().drain_after(self.operations.leader_queues.drain()).await;
+        self.router().calls().drain_after(self.operations.transactions.leaders.drain()).await;
     }
 
     /// Counters since the node started.
@@ -447,7 +474,7 @@ impl Replicas {
     }
 
     fn writer(&self) -> Writer<'_> {
-        self.operations.writer(self.quota.as_deref().copied())
+        Writer { router: self.router(), quota: self.quota.as_deref().copied() }
     }
 
     fn router(&self) -> &Arc<Router> {
@@ -470,32 +497,4 @@ pub enum ReplaceRowError {
     /// This node's shard refused the replacement.
     #[error("{}", .0.with_source())]
     Write(#[from] WriteError),
-}
-
-/// See [`super::Replicas::replace_damaged_row`].
-pub(crate) async fn replace(
-    router: &Router,
-    partition: &Partition,
-    sort_key: &SortKey,
-) -> Result<(), ReplaceRowError> {
-    // Held until the row is stored.
-    let layout = router.layout();
-    let mut others = layout.holders(partition.shard());
-    others.remove(&router.node());
-    if others.is_empty() {
-        return Err(ReplaceRowError::Sole);
-    }
-    let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
-    let votes = join_all(others.into_iter().map(|node| remote_state(router, node, &key, usize::MAX))).await;
-    let votes: Vec<_> = votes.into_iter().collect::<Option<_>>().ok_or(ReplaceRowError::Unavailable)?;
-    // An incomplete replica may be waiting for this very item, so its state is merged, too. One replica must be complete.
-    if !votes.iter().any(|vote| vote.counts) {
-        return Err(ReplaceRowError::Incomplete);
-    }
-    let states: Option<Vec<ReplicaItem>> = votes.into_iter().map(|vote| vote.reply.ok()).collect();
-    let merged = states.as_ref().and_then(ReplicaItem::merge_all).ok_or(ReplaceRowError::Unavailable)?;
-    Ok(router
-        .shards()
-        .replace_damaged_rows(partition.shard(), encode(partition, [(sort_key, &merged)]))
-        .await?)
 }

@@ -5,14 +5,15 @@
 //! item     the prefix, or "/" for all partitions; sort key "r"  →  postcard: [Revocation], one for each bucket
 //! ```
 
-use super::message::{decode, encode};
-use super::quota::{CallerQuotas, QuotaScope, WriteDemand};
-use super::{ReadError, Replicas};
+use crate::quota::{CallerQuotas, QuotaScope, WriteDemand};
+use crate::replicas::Replicas;
 use std::sync::Arc;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{ITEM_BYTES_MAX_DEFAULT, REVOCATION_ARCHIVE_BYTES_MAX, REVOCATION_ARCHIVE_MS};
 use troupe_causality::{Context, Expiry, Item, Value};
 use troupe_control::{KeyId, Revocation};
+use troupe_quorum::ReadError;
+use troupe_quorum::message::{decode, encode};
 use troupe_shard::ItemWrite;
 
 /// Items are kept this much longer than they are needed, for nodes whose clocks differ.

@@ -1,25 +1,6 @@
 //! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions through the shards.
 
-use super::admission::WriteAdmission;
-use super::batch_gate::BatchGate;
-use super::bucket_watch::{WatchedBuckets, subscribe_to_log};
-use super::error::ReadError;
-use super::index::core::PartitionsPage;
-use super::local_replica::{self, PageReply, PageRequest, Pages, Vote};
-use super::message::{
-    AwaitedState, ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer,
-    PageRows, PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, WireClock,
-    WireHash, WireItem, WireQuery, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
-};
-use super::quota::QuotaScopes;
-use super::range_read::core::PageQuery;
-use super::range_read::cursor::PageLimits;
-use super::router::Router;
-use super::transact::route::TransactionRouter;
-use super::transact::shell::LeaderQueues;
-use super::transact::take::{TakeQueues, WaiterLines};
-use super::write::{WriteMode, Writer};
-use super::{totals, transact};
+use crate::totals;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use std::borrow::Cow;
@@ -32,10 +13,24 @@ use troupe_base::account::processor::in_turns;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey};
 use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
+use troupe_polls::bucket_watch::subscribe_to_log;
+use troupe_quorum::ReadError;
+use troupe_quorum::local_replica::{self, PageReply, PageRequest, Pages, Vote};
+use troupe_quorum::message::{
+    AwaitedState, ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer,
+    PageRows, PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, WireClock,
+    WireHash, WireItem, WireQuery, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
+};
+use troupe_quorum::page::PageLimits;
+use troupe_quorum::page::items::PageQuery;
+use troupe_quorum::page::partitions::PartitionsPage;
+use troupe_quorum::router::Router;
+use troupe_quorum::write::{WriteMode, Writer};
 use troupe_shard::{BatchPart, Changes, PollError, Quota, Since, UnknownCause, Watched, WriteError};
 use troupe_store::StoreError;
 use troupe_store::range::KeyRange;
 use troupe_store::segments::SegmentSet;
+use troupe_transactions::{Transactions, settle};
 use troupe_transport::{NotSent, PeerService, Refusal, Subsystem};
 
 /// The outcome of a withdrawn request, which may have been proposed already.
@@ -48,15 +43,14 @@ pub struct ReplicaService {
 
 struct Inner {
     router: Arc<Router>,
-    operations: Arc<Operations>,
+    transactions: Arc<Transactions>,
     /// The tasks that signal commits to other nodes, by node and subscription number.
     subscribers: Mutex<BTreeMap<(NodeId, u64), AbortHandle>>,
 }
 
 impl ReplicaService {
-    pub(super) fn new(operations: Arc<Operations>) -> ReplicaService {
-        let router = Arc::clone(&operations.router);
-        ReplicaService { inner: Arc::new(Inner { router, operations, subscribers: Mutex::default() }) }
+    pub(super) fn new(router: Arc<Router>, transactions: Arc<Transactions>) -> ReplicaService {
+        ReplicaService { inner: Arc::new(Inner { router, transactions, subscribers: Mutex::default() }) }
     }
 }
 
@@ -81,7 +75,7 @@ impl PeerService for ReplicaService {
     }
 
     fn link(&self, peer: NodeId, is_up: bool) {
-        self.inner.operations.batch_gate.link(peer, is_up);
+        self.inner.transactions.batch_gate.link(peer, is_up);
         if !is_up {
             self.inner.router.subscriptions().link_lost(peer);
             self.inner.router.calls().link_lost(peer);
@@ -116,13 +110,7 @@ impl Inner {
                     return Err(Refusal::NotServed);
                 }
                 drop(layout);
-                let settled = transact::shell::settle(
-                    &self.router,
-                    &self.operations.leader_queues,
-                    from,
-                    shard,
-                    *register,
-                );
+                let settled = settle(&self.router, &self.transactions.leaders, from, shard, *register);
                 Ok(encode(&self.router.calls().serve(settled).await?))
             }
             Message::Check { version, writes, quota } => {
@@ -201,16 +189,14 @@ impl Inner {
             Message::BucketTotals { buckets, shards } => {
                 Ok(encode(&totals::own(&self.router, &buckets, &shards)))
             }
-            Message::OutcomeBytes { pool } => {
-                Ok(encode(&self.operations.leader_queues.outcomes().bytes(pool)))
-            }
+            Message::OutcomeBytes { pool } => Ok(encode(&self.transactions.leaders.outcomes().bytes(pool))),
             Message::RangeTotals { bucket, range, shards, rows_max } => {
                 let range = range.open().map_err(malformed)?;
                 let page = totals::own_page(&self.router, bucket, range, &shards, rows_max as usize).await;
                 page.map(|page| encode(&page)).ok_or(Refusal::Failed)
             }
             Message::HoldBatches { bucket, hold, is_held, nodes } => {
-                Ok(encode(&self.operations.transactions().set_hold(&nodes, bucket, hold, is_held).await))
+                Ok(encode(&self.transactions.set_hold(&nodes, bucket, hold, is_held).await))
             }
             Message::Transact { version, call, waits_for_disk, relay_to, transaction } => {
                 let transaction = Arc::new(transaction.open().map_err(malformed)?);
@@ -218,11 +204,10 @@ impl Inner {
                 if layout.version().number < version {
                     return Err(Refusal::NotServed);
                 }
-                let decided =
-                    self.operations.transactions().serve(&layout, &transaction, waits_for_disk, relay_to);
+                let decided = self.transactions.serve(&layout, &transaction, waits_for_disk, relay_to);
                 let outcome = self.router.calls().serve_unless_withdrawn((from, call), decided).await?;
                 if outcome.is_none() {
-                    self.operations.batch_gate.note_undecided(transaction.partition.shard());
+                    self.transactions.batch_gate.note_undecided(transaction.partition.shard());
                 }
                 Ok(encode(&outcome.unwrap_or(Err(WITHDRAWN))))
             }
@@ -254,7 +239,7 @@ impl Inner {
         let part = BatchPart { shard, writes: Arc::new(writes) };
         let layout = self.router.layout();
         let outcome = match layout.version().number >= version {
-            true => self.operations.writer(quota).write_here(&layout, part, mode).await,
+            true => Writer { router: &self.router, quota }.write_here(&layout, part, mode).await,
             false => Err(WriteError::NoCoordinator),
         };
         if let Err(error @ WriteError::Unreadable(_)) = &outcome {
@@ -442,47 +427,4 @@ fn malformed(from: NodeId, error: MessageError) -> Refusal {
 fn failed(from: NodeId, error: &StoreError) -> Refusal {
     log::error!("cannot serve a read of {from}: {error}");
     Refusal::Failed
-}
-
-/// The state of the operations at one node. Its own requests and those of other nodes share it.
-pub(super) struct Operations {
-    pub(super) router: Arc<Router>,
-    pub(super) leader_queues: LeaderQueues,
-    take_queues: TakeQueues,
-    pub(super) waiter_lines: WaiterLines,
-    pub(super) watched_buckets: WatchedBuckets,
-    pub(super) batch_gate: Arc<BatchGate>,
-    pub(super) quotas: QuotaScopes,
-    pub(super) admission: WriteAdmission,
-}
-
-impl Operations {
-    pub(super) fn new(router: Arc<Router>) -> Operations {
-        let (leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate, quotas, admission) =
-            Default::default();
-        Operations {
-            router,
-            leader_queues,
-            take_queues,
-            waiter_lines,
-            watched_buckets,
-            batch_gate,
-            quotas,
-            admission,
-        }
-    }
-
-    pub(super) fn writer(&self, quota: Option<Quota>) -> Writer<'_> {
-        Writer::new(&self.router, quota)
-    }
-
-    pub(super) fn transactions(&self) -> TransactionRouter<'_> {
-        TransactionRouter {
-            router: &self.router,
-            leaders: &self.leader_queues,
-            takes: &self.take_queues,
-            admission: &self.admission,
-            batch_gate: &self.batch_gate,
-        }
-    }
 }

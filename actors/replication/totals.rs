@@ -4,9 +4,6 @@
 //! replica of each shard is asked: the nearest, and another if that one is unreachable or incomplete. The result is exact
 //! once the replicas are equal.
 
-use super::message::{Message, WireRange, decode};
-use super::router::Router;
-use super::transact::outcomes::OutcomePool;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,6 +15,9 @@ use tokio::time::timeout;
 use troupe_base::ids::{BucketId, NodeId, ShardIndex};
 use troupe_base::limits::{DISK_READ_TIMEOUT_S, LARGEST_PARTITIONS_MAX, QUOTA_PAGE_ROWS};
 use troupe_control::layout::ShardSet;
+use troupe_quorum::message::transaction::OutcomePool;
+use troupe_quorum::message::{Message, WireRange, decode};
+use troupe_quorum::router::Router;
 use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::totals::{BucketTotal, Growth};

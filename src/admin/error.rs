@@ -7,7 +7,7 @@ use troupe_base::format::FormatVersion;
 use troupe_base::ids::BucketId;
 use troupe_base::request_context::current_correlation_id;
 use troupe_control::{ControlError, NameError};
-use troupe_replication::ReadError;
+use troupe_quorum::ReadError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {

@@ -16,8 +16,8 @@ use troupe_config::PublicEndpoints;
 use troupe_control::AccessKey;
 use troupe_control::layout::LayoutParameters;
 use troupe_gateway::metrics::Exposition;
-use troupe_replication::ReadError;
-use troupe_replication::transact::outcomes::OutcomePool;
+use troupe_quorum::ReadError;
+use troupe_quorum::message::transaction::OutcomePool;
 use troupe_transport::{DiskState, Goodbye, PeerAddr};
 
 /// The state of this node, and the commands to it. The state is reported even while its disk hangs. Errors are

@@ -11,10 +11,11 @@ use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
 use troupe_base::ids::BucketId;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_control::{AccessKey, Control};
-use troupe_replication::index::IndexEntry;
+use troupe_quorum::ReadError;
+use troupe_quorum::index::IndexEntry;
+use troupe_quorum::message::transaction::OutcomePool;
+use troupe_replication::Replicas;
 use troupe_replication::quota::QuotaScope;
-use troupe_replication::transact::outcomes::OutcomePool;
-use troupe_replication::{ReadError, Replicas};
 use troupe_store::range::KeyRange;
 
 /// The delay between attempts.

@@ -11,8 +11,8 @@ use troupe_anti_entropy as anti_entropy;
 use troupe_control as control;
 use troupe_control::{Latest, Lifetime, layout};
 use troupe_membership as membership;
+use troupe_quorum::message;
 use troupe_replication as replication;
-use troupe_replication::message;
 use troupe_shard as shard;
 use troupe_transport::Subsystem;
 
@@ -69,7 +69,7 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
             binary::<message::ChangesAnswer<'_>>("changes answer"),
             binary::<message::ChangedKeysAnswer<'_>>("changed keys answer"),
             binary::<message::RegisterAnswer>("register answer"),
-            binary::<replication::transact::RequestOutcome>("outcome"),
+            binary::<message::transaction::RequestOutcome>("outcome"),
             binary_with_map::<replication::CollectedTotals>("bucket totals"),
             binary::<replication::RangeTotals>("range totals"),
             binary::<shard::LogPage>("log page"),

@@ -12,7 +12,6 @@ use troupe_control::{ControlMessage, ControlState, Envelope, Lifetime};
 use troupe_harness::stranger::{Stranger, is_let_go};
 use troupe_membership as membership;
 use troupe_membership::incarnation::{self, CommitReport, IncarnationId};
-use troupe_replication as replication;
 use troupe_shard::message::MergeRequest;
 use troupe_shard::{ItemState, States};
 use troupe_transport::{Refusal, Subsystem};
@@ -115,7 +114,7 @@ fn requests(bucket: BucketId) -> [(Subsystem, Vec<u8>); 4] {
     );
     let state = ItemState::new(partition, SortKey::new(FORGED).expect("a short key"), item.encode().into());
     let states = States::new(Context::empty(), vec![state.expect("an item")]);
-    let read = replication::message::Message::ItemDigest { partition: hash, sort_key: FORGED };
+    let read = troupe_quorum::message::Message::ItemDigest { partition: hash, sort_key: FORGED };
     [
         (Subsystem::Merge, MergeRequest::encode(shard, &states)),
         (Subsystem::AntiEntropy, anti_entropy::AntiEntropyRequest::Push(shard, states).encode()),

@@ -19,7 +19,6 @@ use troupe_gateway::http::sigv4::{
     authenticate, claimed_key_id, diagnose,
 };
 use troupe_membership as membership;
-use troupe_replication as replication;
 use troupe_shard::message::MergeRequest;
 
 mod control;
@@ -172,7 +171,7 @@ pub fn peer_message(input: &[u8]) {
         states.extend(pushed.items);
     }
     states.iter().for_each(|state| item(state.encoded()));
-    let _ = (replication::message::Message::decode(input), membership::Message::decode(input));
+    let _ = (troupe_quorum::message::Message::decode(input), membership::Message::decode(input));
     Envelope::decode(input).into_iter().for_each(control::send_without_role);
 }
 

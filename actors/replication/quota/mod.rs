@@ -12,8 +12,7 @@ mod core;
 pub use self::core::{CallerQuotas, QuotaScope, WriteDemand};
 
 use self::core::{Recount, ScopeCount, ScopeUsage};
-use super::router::Router;
-use super::totals;
+use crate::totals;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -21,6 +20,7 @@ use tokio::sync::OwnedMutexGuard;
 use troupe_base::clock::monotonic_now;
 use troupe_base::limits::{QUOTA_SCOPES_MAX, SHARD_COUNT, WRITE_TIMEOUT_S};
 use troupe_base::request_context::{current_account, on_account};
+use troupe_quorum::router::Router;
 use troupe_shard::Quota;
 use troupe_store::totals::Growth;
 

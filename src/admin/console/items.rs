@@ -12,11 +12,11 @@ use troupe_gateway::budget::Share;
 use troupe_gateway::http::k2v::rules::{check_layout, check_serving, check_still_open, checked_value};
 use troupe_gateway::http::k2v::{Listing, Seconds, requested_expiry, set_if, transaction_of};
 use troupe_gateway::http::{ApiError, ResponseBudget, settle_any};
+use troupe_quorum::index::IndexEntry;
+use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_quorum::page::{PageBudget, PageLimits, Selection};
+use troupe_quorum::subscription::QuorumSubscription;
 use troupe_replication::Replicas;
-use troupe_replication::index::IndexEntry;
-use troupe_replication::poll::QuorumSubscription;
-use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_shard::{Condition, Watched};
 use troupe_store::partition::PartitionCounters;
 

@@ -19,8 +19,8 @@ use troupe_audit::Initiator;
 use troupe_base::ids::BucketId;
 use troupe_base::job;
 use troupe_control::{Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp};
-use troupe_replication::ReadError;
-use troupe_replication::transact::outcomes::OutcomePool;
+use troupe_quorum::ReadError;
+use troupe_quorum::message::transaction::OutcomePool;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

@@ -20,7 +20,7 @@ use troupe_control::{
     AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions, Revocation,
     SecretKey,
 };
-use troupe_replication::transact::outcomes::OutcomePool;
+use troupe_quorum::message::transaction::OutcomePool;
 
 const NAME_DEFAULT: &str = "Unnamed key";
 const NAME_IMPORTED: &str = "Imported key";

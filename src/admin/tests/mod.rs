@@ -79,10 +79,7 @@ impl StoredData for FixedNode {
         Box::pin(async { Ok(ListLargestPartitionsResponse::default()) })
     }
 
-    fn outcome_bytes(
-        &self,
-        _: troupe_replication::transact::outcomes::OutcomePool,
-    ) -> LocalBoxFuture<'_, u64> {
+    fn outcome_bytes(&self, _: troupe_quorum::message::transaction::OutcomePool) -> LocalBoxFuture<'_, u64> {
         Box::pin(async { 0 })
     }
 

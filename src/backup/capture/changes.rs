@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
-use troupe_replication::LoggedChanges;
+use troupe_polls::bucket_watch::LoggedChanges;
 use troupe_shard::LogPosition;
 
 /// After a hold, batches run this many times as long before the next one.
@@ -141,7 +141,8 @@ impl Follower {
         self.failing_since = self.failing_since.or(Some(began)).filter(|_| !self.is_settled);
         self.setbacks +=
             u32::from(self.failing_since.take_if(|since| since.elapsed() > HOLD_PATIENCE).is_some());
-        self.next_hold = Instant::now() + began.elapsed().min(troupe_replication::BATCH_HOLD) * REST_FACTOR;
+        self.next_hold =
+            Instant::now() + began.elapsed().min(troupe_transactions::batch_gate::BATCH_HOLD) * REST_FACTOR;
         Ok(self.is_settled)
     }
 

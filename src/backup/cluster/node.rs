@@ -23,10 +23,11 @@ use troupe_control::{
     Command, Control, ControlError, ImportChange, Imported, LimitChanges, NameError, Permissions, Quotas,
     Trusted,
 };
-use troupe_replication::index::IndexEntry;
-use troupe_replication::range_read::core::ReadProgress;
-use troupe_replication::range_read::cursor::{PageLimits, Selection};
-use troupe_replication::{ReadError, Replicas};
+use troupe_quorum::ReadError;
+use troupe_quorum::index::IndexEntry;
+use troupe_quorum::page::items::ReadProgress;
+use troupe_quorum::page::{PageLimits, Selection};
+use troupe_replication::Replicas;
 use troupe_store::partition::item_digest;
 use troupe_store::range::KeyRange;
 

@@ -31,7 +31,7 @@ pub(crate) enum Request {
     Partitions { bucket: BucketId, prefix: String, after: Option<PartitionKey> },
     /// An [`ItemsPage`] for each of the first reads, and at least for one.
     Items { bucket: BucketId, reads: Vec<(PartitionKey, Keys)> },
-    /// Answered by a [`troupe_replication::LoggedChanges`].
+    /// Answered by a [`troupe_polls::bucket_watch::LoggedChanges`].
     Changes { bucket: BucketId, positions: Vec<LogPosition> },
     /// See [`troupe_replication::Replicas::hold_batches`]. Answered by a `bool`.
     Hold { bucket: BucketId, hold: u64 },

@@ -12,9 +12,10 @@ use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{BucketId, Partition};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::{Expiry, Item, Value};
-use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_replication::range_read::cursor::{PageLimits, Selection};
-use troupe_replication::{ReadError, Replicas};
+use troupe_quorum::ReadError;
+use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_quorum::page::{PageLimits, Selection};
+use troupe_replication::Replicas;
 use troupe_shard::{BatchPart, ItemWrite, WriteError, WriteErrorClass};
 
 /// The writes that restore `records`. A bucket that does not exist yet is not read.

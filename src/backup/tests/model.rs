@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
-use troupe_replication::LoggedChanges;
+use troupe_polls::bucket_watch::LoggedChanges;
 use troupe_shard::{LogId, LogPosition};
 
 pub(super) const BUCKET: BucketId = BucketId([1; 32]);

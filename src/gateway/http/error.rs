@@ -21,7 +21,7 @@ use troupe_base::ids::KeyError;
 use troupe_base::limits::{OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
 use troupe_base::request_context::current_correlation_id;
 use troupe_causality::{MarkerError, TokenError};
-use troupe_replication::ReadError;
+use troupe_quorum::ReadError;
 use troupe_shard::{PollError, WriteError};
 
 const INVALID: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "InvalidRequest");

@@ -207,7 +207,7 @@ mod tests {
         check(page, "items of an InsertBatch", &[BATCH_ITEMS_MAX as u64]);
         check(page, "items of an InsertBatch with a condition", &[CONDITIONAL_ITEMS_MAX as u64]);
         check(page, "operations of a Transact", &[CONDITIONAL_ITEMS_MAX as u64]);
-        check(page, "name of a job", &[troupe_replication::transact::JobKey::NAME_BYTES_MAX as u64]);
+        check(page, "name of a job", &[troupe_quorum::message::transaction::JobKey::NAME_BYTES_MAX as u64]);
         check(page, "`delay`, `lease`", &[troupe_base::limits::JOB_DELAY_MS_MAX / 86_400_000]);
         let take = [TAKE_ITEMS_MAX as u64, PAGE_BYTES_MAX as u64 >> 10];
         check(page, "items of a take", &take);

@@ -12,7 +12,8 @@ use std::task::{Context, Poll};
 use troupe_base::account::processor::in_turns;
 use troupe_base::ids::{ItemKey, NodeId, Partition};
 use troupe_causality::Item;
-use troupe_replication::{ReadError, Replicas};
+use troupe_quorum::ReadError;
+use troupe_replication::Replicas;
 
 /// One request's view of the memory budget for responses.
 #[derive(Debug, Clone)]

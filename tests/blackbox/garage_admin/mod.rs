@@ -129,7 +129,8 @@ fn every_call_of_garages_admin_api_is_served_as_described_or_says_why_not() {
     nodes_and_workers(&mut api);
 
     let calls = api.description["calls"].as_object().unwrap().clone();
-    for (name, call) in calls.iter().filter(|(name, _)| !api.sent.contains(*name)) {
+    let sent = api.sent.clone();
+    for (name, call) in calls.iter().filter(|(name, _)| !sent.contains(*name)) {
         let path = format!("/v2/{name}");
         let answer = match call["method"].as_str() {
             Some("GET") => api.admin.get(&path, &[]),

@@ -14,7 +14,7 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("actors/integrity/data_loss.rs", "the file that tells a restore from a crash"),
     ("actors/integrity/repair.rs", "the file with the progress of a repair"),
     ("actors/shard/batch_sender.rs", "what the shells of a thread's shards send together"),
-    ("actors/replication/transact/shell.rs", "a task for each shard that this node leads"),
+    ("actors/transactions/shell.rs", "a task for each shard that this node leads"),
     (
         "actors/garbage_collection/expiries/mod.rs",
         "the tasks that delete expired values, on the thread that it is given",

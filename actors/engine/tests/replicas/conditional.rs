@@ -9,8 +9,10 @@ use troupe_base::ids::{ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
 use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_replication::message::Message;
-use troupe_replication::transact::{ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody};
+use troupe_quorum::message::Message;
+use troupe_quorum::message::transaction::{
+    ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody,
+};
 use troupe_shard::{
     Condition, ItemState, Lineage, Proposal, ProposalId, RegisterBallot, RegisterReply, RegisterRequest,
     States, WriteError,

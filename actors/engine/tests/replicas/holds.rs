@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::STALLED_AFTER_MS;
 use troupe_base::mutation::Mutation;
-use troupe_replication::transact::TransactionBody;
+use troupe_quorum::message::transaction::TransactionBody;
 use troupe_shard::Condition;
 use troupe_test_engines::{BUCKET, until};
 

@@ -1,8 +1,8 @@
 use troupe_base::ids::{ItemKey, SortKey};
 use troupe_causality::{Context, Item, Value};
-use troupe_replication::ReadError;
-use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_quorum::ReadError;
+use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{partition, with_cluster, with_nodes};
 

@@ -7,10 +7,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::clock::wall_now;
 use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, SeenMarker, Value};
-use troupe_replication::ReadError;
-use troupe_replication::feed::{Feed, FeedEvent, PartitionMarkers};
-use troupe_replication::range_poll::RangeChange;
-use troupe_replication::range_poll::{PollVerdict, renewal_of};
+use troupe_polls::feed::{Feed, FeedEvent, PartitionMarkers};
+use troupe_polls::range_poll::{PollVerdict, RangeChange, renewal_of};
+use troupe_quorum::ReadError;
 use troupe_shard::{PollError, ShardLimits};
 use troupe_store::Position;
 use troupe_store::range::KeyRange;
@@ -110,7 +109,7 @@ fn a_watch_that_stayed_connected_resumes_without_a_reset() {
             let mut markers = PartitionMarkers::new();
             let mut resets = 0;
             for node in [3, 0] {
-                let mut feed = list_feed(cluster.nodes[node].replicas.clone(), &["pk"], &markers);
+                let mut feed = list_feed(&cluster.nodes[node].replicas, &["pk"], &markers);
                 let mut emit = |event: FeedEvent<'_, PartitionMarkers>| match event {
                     FeedEvent::Reset(..) => resets += 1,
                     FeedEvent::Position(reached) => markers.clone_from(reached),

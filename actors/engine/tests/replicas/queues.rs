@@ -14,7 +14,7 @@ use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Value};
-use troupe_replication::transact::{TakeKind, TakeQuery, TransactionBody};
+use troupe_quorum::message::transaction::{TakeKind, TakeQuery, TransactionBody};
 use troupe_shard::{Condition, ShardLimits, WriteError};
 use troupe_store::range::KeyRange;
 use troupe_test_engines::Cluster;

@@ -14,8 +14,7 @@ use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_
 use troupe_base::mutation::Mutation;
 use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Expiry, Value};
-use troupe_replication::transact::outcomes::keep_purging;
-use troupe_replication::transact::{
+use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, RequeueReason, TakeKind,
     TakeQuery, Transaction, TransactionBody,
 };
@@ -23,6 +22,7 @@ use troupe_shard::{Condition, FailureReason, Quota, ShardLimits, WriteError};
 use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{Cluster, partition};
+use troupe_transactions::outcomes::keep_purging;
 
 const LEASE: TakeKind = TakeKind::Lease { lease_ms: 1000 };
 

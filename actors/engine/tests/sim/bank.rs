@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use troupe_base::ids::SortKey;
 use troupe_causality::Value;
-use troupe_replication::transact::{
-    ItemAction, ItemOperation, JobKey, OperationResult, QueuedTransaction, RequestOutcome, RequeueReason,
-    TakeKind, TransactionBody,
+use troupe_quorum::message::transaction::{
+    ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, RequeueReason, TakeKind,
+    TransactionBody,
 };
 use troupe_shard::WriteError;
+use troupe_transactions::QueuedTransaction;
 
 /// The items that have a value. All values are numbers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -1,7 +1,7 @@
 //! The limits of a simulated node. They are so low that every run reaches them.
 
 use crate::random::Random;
-use troupe_replication::range_read::cursor::PageLimits;
+use troupe_quorum::page::PageLimits;
 use troupe_shard::ShardLimits;
 
 pub(crate) const SHARD_LIMITS: ShardLimits = ShardLimits {

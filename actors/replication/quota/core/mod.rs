@@ -1,6 +1,5 @@
 //! What a node knows of a caller's usage, when it has to count again, and which quota follows for a write.
 
-use crate::transact::{ItemAction, ItemOperation, TakeKind, TakeQuery, Transaction, TransactionBody};
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::{
     JOB_QUOTA_LEFT_DIVISOR, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_COUNT_AGE_MS_MAX, QUOTA_CREDIT_DIVISOR,
@@ -9,6 +8,9 @@ use troupe_base::limits::{
 };
 use troupe_causality::Value;
 use troupe_control::AccessKey;
+use troupe_quorum::message::transaction::{
+    ItemAction, ItemOperation, TakeKind, TakeQuery, Transaction, TransactionBody,
+};
 use troupe_shard::{ItemWrite, Quota, QuotaLimit, QuotaOwner};
 use troupe_store::totals::Growth;
 

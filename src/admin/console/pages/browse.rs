@@ -19,7 +19,7 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_causality::Item;
 use troupe_gateway::http::ApiError;
 use troupe_gateway::http::k2v::Listing;
-use troupe_replication::transact::JobKey;
+use troupe_quorum::message::transaction::JobKey;
 
 /// The fields of the query that select rows, besides `start`.
 const SELECTION: &[&str] = &["bucket", "pk", "prefix", "end", "reverse", "conflicts", "deleted", "dead"];

@@ -11,7 +11,7 @@ use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::{Partition, PartitionKey};
 use troupe_gateway::http::ApiError;
 use troupe_gateway::http::k2v::Listing;
-use troupe_replication::transact::JobKey;
+use troupe_quorum::message::transaction::JobKey;
 
 /// The counts of a queue; `None` for a partition without jobs. Only workers know where its dead letters are, so the
 /// query's `dead` names that partition.

@@ -17,13 +17,13 @@ use std::sync::Arc;
 use troupe_base::ids::Partition;
 use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_causality::Item;
+use troupe_quorum::page::items::{ItemsReader, ReadProgress};
+use troupe_quorum::page::{PageBudget, PageLimits};
+use troupe_quorum::range_read::{deletion, tombstone};
 use troupe_replication::Replicas;
-use troupe_replication::RunningBatch;
-use troupe_replication::range_read::core::{ItemsReader, ReadProgress};
-use troupe_replication::range_read::cursor::{PageBudget, PageLimits};
-use troupe_replication::range_read::{deletion, tombstone};
 use troupe_shard::{BatchPart, ItemWrite, WriteError};
 use troupe_store::range::KeyRange;
+use troupe_transactions::batch_gate::RunningBatch;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = request.parse(parse_delete_batch).await?;

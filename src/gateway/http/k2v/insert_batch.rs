@@ -23,8 +23,8 @@ use troupe_base::cluster_time::TtlStart;
 use troupe_base::ids::{Partition, ShardIndex, SortKey};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::{Context, Expiry, TokenKey, Value};
+use troupe_quorum::message::transaction::{ItemAction, ItemOperation, Transaction};
 use troupe_replication::quota::WriteDemand;
-use troupe_replication::transact::{ItemAction, ItemOperation, Transaction};
 use troupe_shard::{BatchPart, Condition, ItemWrite, Receipt, WriteError};
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {

@@ -10,10 +10,10 @@ use troupe_base::ids::NodeId;
 use troupe_base::job::Stop;
 use troupe_causality::Expiry;
 use troupe_control::Control;
+use troupe_polls::poll::ReadSetSubscription;
+use troupe_polls::poll::core::{Effect, Event, PollCore};
+use troupe_quorum::subscription::QuorumSubscription;
 use troupe_replication::Replicas;
-use troupe_replication::feed::ReadSetSubscription;
-use troupe_replication::poll::QuorumSubscription;
-use troupe_replication::poll::core::{Effect, Event, PollCore};
 use troupe_shard::Watched;
 
 /// How long a poll waits.
@@ -81,7 +81,7 @@ pub(super) async fn wait_for_changes(
                 drop(subscribed.take());
                 let layout_changes = terms.control.layout_changes();
                 subscribed =
-                    Some(ReadSetSubscription::new(&terms.replicas, layout_changes, &terms.watched).await?);
+                    Some(terms.replicas.subscribe_at_read_set(layout_changes, &terms.watched).await?);
                 Event::Subscribed
             }
             (Effect::Read, Some(subscribed)) => {
@@ -97,7 +97,7 @@ pub(super) async fn wait_for_changes(
             }
             (Effect::Wait, Some(subscribed)) => tokio::select! {
                 biased;
-                event = subscribed.next_event(&terms.replicas, &terms.watched, &readers) => event,
+                event = subscribed.next_event(&terms.watched, &readers) => event,
                 () = &mut deadline => Event::TimeIsUp,
                 () = until(expiry, &terms.replicas) => Event::Signalled,
                 error = terms.grant.ended(&terms.control) => return Err(error),

@@ -22,10 +22,9 @@ use std::time::Duration;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash};
 use troupe_causality::{Expiry, SeenMarker, TokenKey};
-use troupe_replication::ReadError;
-use troupe_replication::poll::QuorumSubscription;
-use troupe_replication::range_poll::{PollVerdict, renewal_of};
-use troupe_replication::range_poll::{RangeChange, RangeChanges};
+use troupe_polls::range_poll::{PollVerdict, RangeChange, RangeChanges, renewal_of};
+use troupe_quorum::ReadError;
+use troupe_quorum::subscription::QuorumSubscription;
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
 

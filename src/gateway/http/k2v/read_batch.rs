@@ -15,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::Partition;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::{Item, TokenKey};
-use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_replication::{ReadError, Replicas};
+use troupe_quorum::ReadError;
+use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_quorum::page::{PageBudget, PageLimits, Selection};
+use troupe_replication::Replicas;
 use troupe_store::range::KeyRange;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {

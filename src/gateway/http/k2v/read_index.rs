@@ -6,9 +6,9 @@ use super::service::{Admitted, Outcome, Service};
 use crate::http::error::ApiError;
 use crate::http::json::{push_bool, push_number, push_optional_number, push_string};
 use crate::http::query::Query;
-use troupe_replication::ReadError;
-use troupe_replication::index::{IndexEntry, IndexPages};
-use troupe_replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_quorum::ReadError;
+use troupe_quorum::index::{IndexEntry, IndexPages};
+use troupe_quorum::page::{PageBudget, PageLimits};
 use troupe_store::partition::PartitionCounters;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {

@@ -17,8 +17,8 @@ use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use troupe_base::ids::{ItemKey, Partition};
 use troupe_causality::{Item, TokenKey, Value};
+use troupe_quorum::subscription::QuorumSubscription;
 use troupe_replication::Replicas;
-use troupe_replication::poll::QuorumSubscription;
 use troupe_shard::Watched;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");

@@ -20,8 +20,8 @@ use std::time::Duration;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::job::Stop;
 use troupe_base::limits::{JOB_DELAY_MS_MAX, PAGE_BYTES_MAX, TAKE_ITEMS_MAX};
-use troupe_replication::ReadError;
-use troupe_replication::transact::{
+use troupe_quorum::ReadError;
+use troupe_quorum::message::transaction::{
     Idempotency, JobKey, OperationResult, TakeKind, TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::PollError;

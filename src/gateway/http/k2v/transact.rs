@@ -23,7 +23,7 @@ use troupe_base::cluster_time::TtlStart;
 use troupe_base::ids::{Partition, SortKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, JOB_DELAY_MS_MAX};
 use troupe_causality::{TokenKey, Value};
-use troupe_replication::transact::{
+use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason, Transaction,
 };
 use troupe_shard::Receipt;

@@ -18,11 +18,11 @@ use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_base::limits::{OUTCOME_KEPT_MS, REQUEST_ID_AHEAD_MS_MAX};
 use troupe_causality::{TokenKey, Value};
 use troupe_control::{Control, KeyId};
-use troupe_replication::Replicas;
-use troupe_replication::quota::WriteDemand;
-use troupe_replication::transact::{
+use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, OperationResult, TakeKind, Transaction, TransactionBody,
 };
+use troupe_replication::Replicas;
+use troupe_replication::quota::WriteDemand;
 use troupe_shard::{Condition, FailureReason, UnknownCause, WriteError};
 use troupe_store::outcomes::TransactionId;
 

@@ -6,8 +6,8 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use troupe_polls::feed::{Feed, FeedEvent, PartitionMarkers, PartitionsFeed};
 use troupe_replication::Replicas;
-use troupe_replication::feed::{BucketFeed, Feed, FeedEvent, PartitionMarkers, PartitionsFeed};
 use troupe_test_engines::{BUCKET, partition, texts};
 
 /// What the gateway waits after a page that found too few replicas.
@@ -78,12 +78,12 @@ impl Follower {
 }
 
 /// The feed of a list, as the gateway opens it.
-pub(crate) fn list_feed(replicas: Replicas, keys: &[&str], markers: &PartitionMarkers) -> PartitionsFeed {
+pub(crate) fn list_feed(replicas: &Replicas, keys: &[&str], markers: &PartitionMarkers) -> PartitionsFeed {
     let with_marker = |key: &&str| {
         let marker = markers.iter().find(|(hash, _)| *hash == partition(key).hash);
         (partition(key), marker.map(|(_, marker)| marker.clone()))
     };
-    PartitionsFeed::new(replicas, watch::channel(()).1, keys.iter().map(with_marker))
+    replicas.partitions_feed(watch::channel(()).1, keys.iter().map(with_marker))
 }
 
 impl Run {
@@ -93,11 +93,11 @@ impl Run {
         match scope {
             Scope::Bucket => {
                 let open =
-                    |replicas, position| BucketFeed::new(replicas, BUCKET, PREFIX.to_owned(), position);
+                    |replicas: Replicas, position| replicas.bucket_feed(BUCKET, PREFIX.to_owned(), position);
                 self.keep_connecting(follower, is_restless, open).await;
             }
             Scope::List => {
-                let open = |replicas, markers| list_feed(replicas, &super::WATCHED, &markers);
+                let open = |replicas, markers| list_feed(&replicas, &super::WATCHED, &markers);
                 self.keep_connecting(follower, is_restless, open).await;
             }
         }

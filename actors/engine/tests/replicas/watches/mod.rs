@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, Value};
-use troupe_replication::feed::{BucketFeed, BucketPosition, Feed, FeedEvent};
+use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
 use troupe_test_engines::{BUCKET, Cluster, texts};
 
 /// The seeds of each trouble, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
@@ -291,8 +291,7 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
         simulate(REPLICAS as u8, mutation, async |cluster| {
             let replica = &cluster.nodes[0];
             let gateway = &cluster.nodes[REPLICAS];
-            let mut feed =
-                BucketFeed::new(gateway.replicas.clone(), BUCKET, String::new(), BucketPosition::default());
+            let mut feed = gateway.replicas.bucket_feed(BUCKET, String::new(), BucketPosition::default());
             let mut resets = 0;
             let mut keys = BTreeSet::new();
             let mut emit = |event: FeedEvent<'_, BucketPosition>| match event {
@@ -345,8 +344,8 @@ fn a_listing_emits_no_state_that_is_older_than_one_from_the_logs() {
         for partition in WATCHED {
             write(partition, "1").await;
         }
-        let replicas = cluster.nodes[REPLICAS].replicas.clone();
-        let mut feed = BucketFeed::new(replicas, BUCKET, String::new(), BucketPosition::default());
+        let mut feed =
+            cluster.nodes[REPLICAS].replicas.bucket_feed(BUCKET, String::new(), BucketPosition::default());
         let copy = std::sync::Mutex::new(Items::new());
         let held = || copy.lock().expect("no thread panics");
         let mut emit = |event: FeedEvent<'_, BucketPosition>| {

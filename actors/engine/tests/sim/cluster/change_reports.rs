@@ -6,11 +6,11 @@ use crate::oracle::Histories;
 use std::borrow::Cow;
 use troupe_base::ids::WriterId;
 use troupe_causality::SeenMarker;
-use troupe_replication::local_replica::items_page;
-use troupe_replication::range_poll::marker::{ChangedKeys, ReplicaChanges};
-use troupe_replication::range_read::core::{self as items, ItemEntry, SourcePage};
-use troupe_replication::range_read::cursor::{PageBudget, Selection};
-use troupe_replication::range_read::merge::{HashPage, ReplicaPage};
+use troupe_polls::range_poll::marker::ReplicaChanges;
+use troupe_quorum::local_replica::items_page;
+use troupe_quorum::page::items::{self as items, ItemEntry, SourcePage};
+use troupe_quorum::page::merge::{HashPage, ReplicaPage};
+use troupe_quorum::page::{ChangedKeys, PageBudget, Selection};
 use troupe_shard::{Since, Unseen};
 use troupe_store::range::KeyRange;
 

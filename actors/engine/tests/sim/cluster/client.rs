@@ -12,7 +12,7 @@ use crate::random::Random;
 use crate::shape::{Part, Shape};
 use crate::token::{SentToken, Token};
 use troupe_causality::SeenMarker;
-use troupe_replication::range_read::core::ItemFilter;
+use troupe_quorum::page::items::ItemFilter;
 use troupe_store::range::KeyRange;
 
 /// Identifies a client's request.

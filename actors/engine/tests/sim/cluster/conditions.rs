@@ -14,12 +14,13 @@ use std::sync::Arc;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::WriterId;
 use troupe_causality::{Dot, ETag, Item};
-use troupe_replication::transact::{
-    ItemAction, ItemOperation, QueuedTransaction, RequestOutcome, Transaction, TransactionBody,
+use troupe_quorum::message::transaction::{
+    ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody,
 };
 use troupe_shard::{
     Condition, ItemWrite, Proposal, ProposalId, RegisterBallot, RequestId, States, WriteError,
 };
+use troupe_transactions::QueuedTransaction;
 
 /// The percentage of writes that have a condition, in a run with conditional writes.
 const CONDITIONAL_PERCENT: [u64; 3] = [30, 70, 95];

@@ -17,14 +17,14 @@ use bytes::Bytes;
 use troupe_anti_entropy::AskId;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_causality::Context;
-use troupe_replication::item_read::core::ReplicaItem;
-use troupe_replication::message::WireWatched;
-use troupe_replication::range_read::merge::ReplicaPage;
-use troupe_replication::transact::core::PhaseId;
-use troupe_replication::write::core::WriteAttempt;
+use troupe_quorum::item_read::core::ReplicaItem;
+use troupe_quorum::message::WireWatched;
+use troupe_quorum::page::merge::ReplicaPage;
+use troupe_quorum::write::core::WriteAttempt;
 use troupe_shard::WriteError;
 use troupe_shard::{Event, RegisterRequest, States};
 use troupe_store::lane::BatchId;
+use troupe_transactions::core::PhaseId;
 use troupe_transport::{RequestError, UnknownOutcome};
 
 /// The deadline of a request.

@@ -12,7 +12,7 @@ use crate::oracle::{Fate, WriteId};
 use crate::token::SentToken;
 use troupe_causality::Context;
 use troupe_control::layout::Layout;
-use troupe_replication::write::core::{Coordination, Effect, WriteAttempt, candidates};
+use troupe_quorum::write::core::{Coordination, Effect, WriteAttempt, candidates};
 use troupe_transport::{NotSent, RequestError};
 
 /// The writes to one shard while they search for a coordinator.

@@ -15,15 +15,14 @@ use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, NodeId};
 use troupe_control::layout::Layout;
-use troupe_replication::transact::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
-use troupe_replication::transact::{
-    LeaderTime, QueuedTransaction, RequestOutcome, group_size, list_candidates,
-};
-use troupe_replication::write::core::write_plan;
+use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_quorum::write::core::write_plan;
 use troupe_shard::{
     self, HeadScan, RegisterReply, RegisterRequest, RequestId, States, UnknownCause, Verdict, WriteError,
 };
 use troupe_store::outcomes;
+use troupe_transactions::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
+use troupe_transactions::{LeaderTime, QueuedTransaction, group_size, list_candidates};
 
 /// The percentage of requests that go to the replicas in a random order, as if nodes disagreed about who is up.
 const ASTRAY_PERCENT: u64 = 35;

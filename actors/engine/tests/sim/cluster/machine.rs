@@ -34,7 +34,7 @@ use troupe_anti_entropy as anti_entropy;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::NodeId;
 use troupe_causality::Context;
-use troupe_replication::item_read::core::Event as Read;
+use troupe_quorum::item_read::core::Event as Read;
 use troupe_shard::{Event, Register, RequestId, ShardCore};
 use troupe_store::lane::{Batch, BatchId, Fence, PersistError};
 use troupe_store::{CommitError, Epoch, Snapshot, Store};

@@ -12,8 +12,9 @@ use crate::oracle::Writes;
 use crate::token::Token;
 use troupe_base::coverage::{self, Situation};
 use troupe_causality::SeenMarker;
-use troupe_replication::item_read::core::ReplicaItem;
-use troupe_replication::poll::core::{Effect, Event, PollCore, is_proven};
+use troupe_polls::poll::core::{Effect, Event, PollCore};
+use troupe_quorum::item_read::core::ReplicaItem;
+use troupe_quorum::subscription::core::is_proven;
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
 

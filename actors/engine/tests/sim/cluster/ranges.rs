@@ -12,12 +12,12 @@ use std::borrow::Cow;
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_causality::Item;
 use troupe_control::layout::{Layout, ReplicaSet};
-use troupe_replication::local_replica::items_page;
-use troupe_replication::range_read::core::{ItemEntry, ItemFilter, ItemsReader, ReadProgress, SourcePage};
-use troupe_replication::range_read::cursor::{PageBudget, Selection};
-use troupe_replication::range_read::merge::{
+use troupe_quorum::local_replica::items_page;
+use troupe_quorum::page::items::{ItemEntry, ItemFilter, ItemsReader, ReadProgress, SourcePage};
+use troupe_quorum::page::merge::{
     HashPage, PageDifferences, ReplicaPage, differences, merge_fetched, merge_pages,
 };
+use troupe_quorum::page::{PageBudget, Selection};
 use troupe_store::range::KeyRange;
 
 /// A range that a client wants to read.
@@ -148,7 +148,7 @@ impl Cluster {
         let clock = core.clock().advertised();
         let snapshot = machine.disk.store.snapshot().ok()?;
         let mut budget = PageBudget::new(self.page_limits);
-        let wanted = troupe_replication::range_read::core::PageQuery {
+        let wanted = troupe_quorum::page::items::PageQuery {
             selection: &ask.selection,
             items_max: ask.items_max,
             unseen: None,

@@ -18,8 +18,7 @@ use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
 use troupe_causality::{Context, Item};
 use troupe_control::layout::Layout;
-use troupe_replication::item_read::core::ReplicaItem;
-use troupe_replication::item_read::core::{Effect, Event, ItemRead};
+use troupe_quorum::item_read::core::{Effect, Event, ItemRead, ReplicaItem};
 use troupe_shard::{ItemState, States};
 
 /// An open item read.

@@ -19,8 +19,7 @@ use troupe_base::ids::ItemKey;
 use troupe_base::limits::PEER_TICK_MS;
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::Layout;
-use troupe_replication::transact;
-use troupe_replication::write::core::{WriteAttempt, write_plan};
+use troupe_quorum::write::core::{WriteAttempt, write_plan};
 use troupe_shard::{Effect, Event, ItemWrite, RequestId, States, WriteError};
 use troupe_store::Write;
 use troupe_store::lane::{Batch, BatchId, Fence, Owner, PersistError};
@@ -43,7 +42,7 @@ pub(crate) enum Origin {
     /// The row check of a shard before its first use.
     RowCheck,
     /// A leader that stores what it has decided.
-    Decided(Place, transact::core::PhaseId),
+    Decided(Place, troupe_transactions::core::PhaseId),
     /// A leader that asks the register.
     Register(RegisterCaller),
     /// Another node.
@@ -336,7 +335,7 @@ impl Cluster {
         self.conditional_request_ends(ids.as_deref().unwrap_or_default(), &outcome)?;
         match origin {
             Origin::Decided(place, phase) => {
-                self.decision_steps(node, place, transact::core::Event::Stored(phase, outcome))
+                self.decision_steps(node, place, troupe_transactions::core::Event::Stored(phase, outcome))
             }
             Origin::Register(caller) => self.register_answered(node, (shard, request), caller, outcome),
             Origin::Client(request) => {

@@ -15,15 +15,15 @@ use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::SortKey;
 use troupe_base::limits::OUTCOME_KEPT_MS;
 use troupe_causality::Value;
-use troupe_replication::transact::{
-    Idempotency, ItemAction, QueuedTransaction, RequestOutcome, RequeueReason, TakeCandidates, TakeKind,
-    TakeQuery, Transaction, TransactionBody,
+use troupe_quorum::message::transaction::{
+    Idempotency, ItemAction, RequestOutcome, RequeueReason, TakeKind, TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::WriteError;
 use troupe_store::Write;
 use troupe_store::lane::{Batch, BatchId, Fence, Owner};
 use troupe_store::outcomes::{self, OutcomeSpan, Outcomes, TransactionId};
 use troupe_store::range::KeyRange;
+use troupe_transactions::{QueuedTransaction, TakeCandidates};
 
 const ACCOUNTS: [&str; 2] = ["a", "b"];
 

@@ -15,9 +15,10 @@ use std::sync::Arc;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
 use troupe_control::layout::ReplicaSet;
-use troupe_replication::message::WireWatched;
-use troupe_replication::poll::core as poll;
-use troupe_replication::poll::remote::{Effect, Subscriptions, Waiter};
+use troupe_polls::poll::core as poll;
+use troupe_quorum::message::WireWatched;
+use troupe_quorum::router::signals::{Effect, Subscriptions, Waiter};
+use troupe_quorum::subscription::core::missing_subscriptions;
 use troupe_shard::{Event, PollId, Watched};
 
 /// One poll's subscriptions at replicas.
@@ -121,7 +122,7 @@ impl Cluster {
                 || watch.subscriptions.keys().any(|waiter| watch.peers[waiter] == replica)
         };
         let quorum = if is_whole { watch.read_quorum } else { 1 };
-        let missing = poll::missing_subscriptions(&watch.last_read_at, quorum, is_subscribed_at);
+        let missing = missing_subscriptions(&watch.last_read_at, quorum, is_subscribed_at);
         if missing.is_empty() || watch.is_lost() || layout.read_set(SHARDS[shard]).nodes != watch.readers {
             return Ok(());
         }

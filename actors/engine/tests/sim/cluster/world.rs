@@ -28,7 +28,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use troupe_anti_entropy::AntiEntropyLimits;
 use troupe_base::clock::WallMs;
 use troupe_control::layout::Layout;
-use troupe_replication::range_read::cursor::PageLimits;
+use troupe_quorum::page::PageLimits;
 
 /// A scheduled event.
 pub(crate) enum Message {

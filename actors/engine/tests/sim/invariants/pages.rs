@@ -4,7 +4,7 @@ use crate::oracle::{Histories, Oracle};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use troupe_causality::Item;
-use troupe_replication::range_read::core::{ItemFilter, ReadProgress};
+use troupe_quorum::page::items::{ItemFilter, ReadProgress};
 use troupe_store::range::KeyRange;
 
 pub(crate) const ONCE: &str = "pages hold every key once, in order";

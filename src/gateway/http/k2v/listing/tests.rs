@@ -3,8 +3,8 @@ use proptest::prelude::*;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use troupe_causality::Item;
-use troupe_replication::range_read::core::{ItemFilter, ItemsReader, PageQuery, ReadProgress, SourcePage};
-use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_quorum::page::items::{ItemFilter, ItemsReader, PageQuery, ReadProgress, SourcePage};
+use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 
 /// What a listing returns, said as plainly as the protocol does.
 fn expected(keys: &BTreeSet<String>, listing: &Listing) -> (Vec<String>, Option<String>) {

@@ -17,7 +17,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use troupe_base::account::processor::in_turns;
 use troupe_base::limits::PAGE_BYTES_MAX;
-use troupe_replication::ReadError;
+use troupe_quorum::ReadError;
 
 /// Whether there is more to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -26,7 +26,7 @@ use stream::{NO_POSITION, Render, Rendered, push_id, push_item_event, push_ready
 use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey, WriterId};
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_causality::{Item, SeenMarker, TokenKey};
-use troupe_replication::feed::{BucketFeed, BucketPosition, FeedEvent, PartitionMarkers, PartitionsFeed};
+use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent, PartitionMarkers, PartitionsFeed};
 use troupe_shard::{LogId, LogPosition};
 
 /// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource` reconnects after a
@@ -125,8 +125,7 @@ impl PartitionEvents {
             (partition, marker)
         };
         let partitions = partitions.into_iter().map(with_marker);
-        let feed =
-            PartitionsFeed::new(service.replicas.clone(), service.control.layout_changes(), partitions);
+        let feed = service.replicas.partitions_feed(service.control.layout_changes(), partitions);
         Rendered { feed, events: PartitionEvents { tokens } }
     }
 
@@ -182,7 +181,7 @@ impl BucketEvents {
         let ids = BucketEventIds::new(request.control.token_key.clone(), bucket, &prefix);
         let position = ids.open(last_id).unwrap_or_default();
         Rendered {
-            feed: BucketFeed::new(service.replicas.clone(), bucket, prefix, position),
+            feed: service.replicas.bucket_feed(bucket, prefix, position),
             events: BucketEvents {
                 ids,
                 position: None,

@@ -33,8 +33,8 @@ use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
 use troupe_causality::{Item, TokenKey};
 use troupe_control::Control;
-use troupe_replication::ReadError;
-use troupe_replication::feed::{Feed, FeedEvent};
+use troupe_polls::feed::{Feed, FeedEvent};
+use troupe_quorum::ReadError;
 
 /// Writes the events of one kind of feed.
 pub(super) trait Render: Send + Unpin + 'static {

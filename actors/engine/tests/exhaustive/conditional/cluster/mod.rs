@@ -12,10 +12,8 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
-use troupe_replication::transact::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
-use troupe_replication::transact::{
-    Idempotency, ItemAction, ItemOperation, LeaderTime, QueuedTransaction, RequestOutcome, TakeCandidates,
-    TakeKind, TakeQuery, Transaction, TransactionBody,
+use troupe_quorum::message::transaction::{
+    Idempotency, ItemAction, ItemOperation, RequestOutcome, TakeKind, TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::{
     Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RequestId, RoundEnd,
@@ -25,6 +23,8 @@ use troupe_store::lane::{BatchId, Fence};
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
 use troupe_store::range::KeyRange;
 use troupe_store::{Epoch, Position, StoredItem, Write};
+use troupe_transactions::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
+use troupe_transactions::{LeaderTime, QueuedTransaction, TakeCandidates};
 
 /// Added to a racer's number, it names the decision that settles the racer's proposal.
 const SETTLING: usize = 100;

@@ -19,11 +19,9 @@ use std::sync::Arc;
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_causality::SeenMarker;
 use troupe_control::layout::Layout;
-use troupe_replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, PollQuorums};
-use troupe_replication::range_read::cursor::Selection;
-use troupe_replication::range_read::merge::{
-    HashPage, PageDifferences, ReplicaPage, differences, merge_differences,
-};
+use troupe_polls::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, PollQuorums};
+use troupe_quorum::page::Selection;
+use troupe_quorum::page::merge::{HashPage, PageDifferences, ReplicaPage, differences, merge_differences};
 use troupe_store::range::KeyRange;
 
 /// An open read of a range poll.

@@ -6,8 +6,8 @@ use crate::oracle::Histories;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use troupe_base::ids::{NodeId, SortKey};
-use troupe_replication::range_poll::core::ItemsRead;
-use troupe_replication::range_read::merge::{HashPage, MergedPage, ReplicaPage};
+use troupe_polls::range_poll::core::ItemsRead;
+use troupe_quorum::page::merge::{HashPage, MergedPage, ReplicaPage};
 
 impl OpenChangesRead {
     /// Records that these items were read at a replica with the histories `known`.

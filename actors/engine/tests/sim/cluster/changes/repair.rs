@@ -10,7 +10,7 @@ use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, shard_of};
 use troupe_base::ids::{ItemKey, SortKey};
 use troupe_causality::{Context, Item};
-use troupe_replication::range_poll::core::ReplicaRepair;
+use troupe_polls::range_poll::core::ReplicaRepair;
 use troupe_shard::{ItemState, States};
 
 impl Cluster {

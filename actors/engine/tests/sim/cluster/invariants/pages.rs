@@ -1,8 +1,8 @@
 use crate::invariants::Violation;
 use crate::invariants::pages::ONCE;
 use crate::keyspace::ItemIndex;
-use troupe_replication::range_read::core::SourcePage;
-use troupe_replication::range_read::merge::ReplicaPage;
+use troupe_quorum::page::items::SourcePage;
+use troupe_quorum::page::merge::ReplicaPage;
 
 pub(crate) const JOINED: &str = "a page has no value that one of its replicas had overwritten";
 

@@ -1,0 +1,403 @@
+//! Following all changes of a bucket, through the change logs of the nodes that hold it.
+
+mod core;
+#[cfg(test)]
+mod tests;
+
+use self::core::{WatchPlan, WatchTable, WatcherId};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+use troupe_base::ids::{BucketId, NodeId, PartitionKey, ShardIndex, SortKey};
+use troupe_base::limits::{CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_quorum::ReadError;
+use troupe_quorum::index::read_sets;
+use troupe_quorum::message::{Message, WireWatched, decode};
+use troupe_quorum::router::Router;
+use troupe_quorum::router::signals::Subscriber;
+use troupe_shard::{LogPage, LogPosition};
+
+// Runs a [`WatchTable`]: one task for each watched bucket reads the heads of the nodes' change logs, and each
+// [`BucketWatch`] reads the parts that concern it.
+
+/// One client's watch of a bucket. It names the items that changed, and holds no layout between two calls.
+pub struct BucketWatch {
+    watched: Arc<WatchedBucket>,
+    id: WatcherId,
+    prefix: String,
+    wake: Arc<Notify>,
+    /// The pages behind the last [`WatchStep::Changed`], without their changes.
+    undelivered: Vec<(NodeId, LogPosition, LogPage)>,
+    /// Bytes of changes in the next step. The positions move only between steps. So the first step has one change of
+    /// each log, and steps grow with what was read: a client whose connections are short still advances.
+    step_bytes: usize,
+}
+
+/// What a [`BucketWatch`] found.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum WatchStep {
+    /// Changes may have been missed. A listing that begins now, together with the later steps, misses nothing.
+    Reset,
+    /// These items changed; there may be none. Read and deliver them, then call [`BucketWatch::delivered`].
+    Changed(BTreeMap<PartitionKey, LoggedItems>),
+    /// Nothing is left to read before [`BucketWatch::changed`] returns.
+    Idle,
+}
+
+/// The changed items of one partition.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct LoggedItems {
+    pub(crate) sort_keys: BTreeSet<SortKey>,
+    /// The nodes whose logs name one of them.
+    nodes: Vec<NodeId>,
+}
+
+/// The items that the change logs of a bucket name after some positions.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LoggedChanges {
+    /// If not, changes may have been missed, and there are no keys. A listing that begins now, together with the changes
+    /// after the new positions, misses nothing.
+    pub is_continuous: bool,
+    /// Whether the keys include every write that was acknowledged before the call.
+    pub is_caught_up: bool,
+    pub keys: BTreeMap<PartitionKey, BTreeSet<SortKey>>,
+    /// Where the next call continues. A node's position counts only if the items are read at that node.
+    pub positions: BTreeMap<NodeId, LogPosition>,
+}
+
+/// The buckets that this node's clients watch.
+#[derive(Default)]
+pub struct WatchedBuckets(Mutex<BTreeMap<BucketId, Weak<WatchedBucket>>>);
+
+/// Dropping it, with the last watch of the bucket, ends the task and its subscriptions.
+struct WatchedBucket {
+    shared: Arc<Shared>,
+    task: AbortHandle,
+}
+
+struct Shared {
+    router: Arc<Router>,
+    bucket: BucketId,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    table: WatchTable,
+    wakers: BTreeMap<WatcherId, Arc<Notify>>,
+    /// The layout version whose read sets the table has.
+    reads_by: Option<u64>,
+    nodes: BTreeSet<NodeId>,
+}
+
+/// A subscription to one node's log.
+enum LogSignals {
+    Local(Arc<Notify>),
+    Remote(Subscriber, Arc<Notify>),
+}
+
+impl BucketWatch {
+    fn new(watched: Arc<WatchedBucket>, prefix: String, positions: &[LogPosition]) -> BucketWatch {
+        let wake = Arc::new(Notify::new());
+        let mut state = watched.shared.state();
+        let id = state.table.add(prefix.clone(), positions);
+        state.wakers.insert(id, Arc::clone(&wake));
+        drop(state);
+        BucketWatch { watched, id, prefix, wake, undelivered: Vec::new(), step_bytes: 0 }
+    }
+
+    /// A watch of the same partitions that begins with a reset.
+    pub(crate) fn without_positions(&self) -> BucketWatch {
+        BucketWatch::new(Arc::clone(&self.watched), self.prefix.clone(), &[])
+    }
+
+    /// The next step. Changes that were not reported as delivered are returned again.
+    ///
+    /// # Errors
+    /// [`ReadError::Unavailable`]. The watch keeps its place, and may be asked again.
+    pub(crate) async fn next_step(&mut self) -> Result<WatchStep, ReadError> {
+        let shared = &self.watched.shared;
+        self.undelivered.clear();
+        let logs = loop {
+            shared.apply_layout();
+            let plan = shared.state().table.plan(self.id);
+            match plan {
+                WatchPlan::Wait => self.wake.notified().await,
+                WatchPlan::Unavailable => return Err(ReadError::Unavailable),
+                WatchPlan::Reset => return Ok(WatchStep::Reset),
+                WatchPlan::Idle => return Ok(WatchStep::Idle),
+                WatchPlan::Read(logs) => break logs,
+            }
+        };
+        let bytes_max = self.step_bytes / logs.len();
+        let reads = logs.iter().map(|(node, from)| shared.read(*node, Some(*from), &self.prefix, bytes_max));
+        let pages: Option<Vec<LogPage>> = join_all(reads).await.into_iter().collect();
+        let mut changed: BTreeMap<PartitionKey, LoggedItems> = BTreeMap::new();
+        for ((node, from), mut page) in logs.into_iter().zip(pages.ok_or(ReadError::Unavailable)?) {
+            self.step_bytes =
+                CHANGE_PAGE_BYTES_MAX.min(self.step_bytes + page.changes.len() * CHANGE_BYTES_FIXED);
+            for (partition_key, sort_key) in std::mem::take(&mut page.changes) {
+                let logged = changed.entry(partition_key).or_default();
+                logged.sort_keys.insert(sort_key);
+                if logged.nodes.last() != Some(&node) {
+                    logged.nodes.push(node);
+                }
+            }
+            self.undelivered.push((node, from, page));
+        }
+        Ok(WatchStep::Changed(changed))
+    }
+
+    /// Takes steps until the watch has caught up, or their keys exceed `bytes_max`.
+    pub async fn collect(mut self, bytes_max: usize) -> Result<LoggedChanges, ReadError> {
+        let mut changes = LoggedChanges { is_continuous: true, ..LoggedChanges::default() };
+        let mut bytes = 0;
+        self.step_bytes = CHANGE_PAGE_BYTES_MAX;
+        while changes.is_continuous && !changes.is_caught_up && bytes < bytes_max {
+            match self.next_step().await? {
+                WatchStep::Reset => changes = LoggedChanges::default(),
+                WatchStep::Idle => changes.is_caught_up = true,
+                WatchStep::Changed(changed) => {
+                    for (partition, logged) in changed {
+                        let fixed = CHANGE_BYTES_FIXED + partition.as_str().len();
+                        let keys = changes.keys.entry(partition).or_default();
+                        let new = logged.sort_keys.iter().filter(|key| keys.insert((*key).clone()));
+                        bytes += new.map(|key| fixed + key.as_str().len()).sum::<usize>();
+                    }
+                    changes.is_caught_up = self.is_caught_up();
+                    self.delivered();
+                }
+            }
+        }
+        let positions = self.positions();
+        let state = self.watched.shared.state();
+        let of_node = |node: &NodeId| {
+            let log = state.table.head(*node)?.log;
+            Some((*node, *positions.iter().find(|position| position.log == log)?))
+        };
+        Ok(LoggedChanges { positions: state.nodes.iter().filter_map(of_node).collect(), ..changes })
+    }
+
+    /// Whether the items of a partition were read at every replica that logged them. If not, the step must be abandoned:
+    /// the `readers` may lack a write that is still in flight, which is then neither delivered nor gone.
+    pub(crate) fn confirm_readers(
+        &self,
+        shard: ShardIndex,
+        logged: &LoggedItems,
+        readers: &[NodeId],
+    ) -> bool {
+        let shared = &self.watched.shared;
+        let layout = shared.router.layout();
+        if shared.router.is_sole(&layout, shard) || is_on(Mutation::LogPassedWithoutItsReplica) {
+            return true;
+        }
+        let replicas = &layout.read_set(shard).nodes;
+        let is_unread =
+            |node| logged.nodes.contains(node) && replicas.contains(node) && !readers.contains(node);
+        let mut is_confirmed = true;
+        for (_, from, _) in self.undelivered.iter().filter(|(node, ..)| is_unread(node)) {
+            shared.state().table.failed(self.id, from.log);
+            is_confirmed = false;
+        }
+        is_confirmed
+    }
+
+    /// Moves the positions past the last [`WatchStep::Changed`].
+    pub(crate) fn delivered(&mut self) {
+        let mut state = self.watched.shared.state();
+        for (node, from, page) in self.undelivered.drain(..) {
+            state.table.delivered(self.id, node, from, &page);
+        }
+    }
+
+    /// Waits until there may be a next step. Cancelling it loses nothing.
+    pub(crate) async fn changed(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Where a later watch, at any node, continues this one: about one position for each node.
+    pub(crate) fn positions(&self) -> Vec<LogPosition> {
+        self.watched.shared.state().table.positions(self.id)
+    }
+
+    /// Whether every change that was acknowledged before the watch began was delivered.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.watched.shared.state().table.is_caught_up(self.id)
+    }
+}
+
+impl Drop for BucketWatch {
+    fn drop(&mut self) {
+        let mut state = self.watched.shared.state();
+        state.table.remove(self.id);
+        state.wakers.remove(&self.id);
+    }
+}
+
+/// Subscribes to this node's log of a bucket. A log outlives its subscribers for a while, so that clients can resume.
+pub fn subscribe_to_log(router: &Router, bucket: BucketId) -> Arc<Notify> {
+    let logs = Arc::clone(router.shards().change_logs());
+    let (signals, is_new) = logs.subscribe(bucket);
+    if is_new {
+        router.spawn(async move {
+            while !logs.drop_if_unused(bucket) {
+                sleep(Duration::from_secs(CHANGE_LOG_LINGER_S)).await;
+            }
+        });
+    }
+    signals
+}
+
+impl WatchedBuckets {
+    /// Watches the partitions of a bucket that begin with `prefix`, from the `positions` of an earlier watch.
+    pub fn watch(
+        &self,
+        router: &Arc<Router>,
+        bucket: BucketId,
+        prefix: String,
+        positions: &[LogPosition],
+    ) -> BucketWatch {
+        BucketWatch::new(self.join(router, bucket), prefix, positions)
+    }
+
+    fn join(&self, router: &Arc<Router>, bucket: BucketId) -> Arc<WatchedBucket> {
+        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(watched) = buckets.get(&bucket).and_then(Weak::upgrade) {
+            return watched;
+        }
+        buckets.retain(|_, watched| watched.strong_count() > 0);
+        let shared = Arc::new(Shared { router: Arc::clone(router), bucket, state: Mutex::default() });
+        let task = router.spawn(Arc::clone(&shared).follow_all()).abort_handle();
+        let watched = Arc::new(WatchedBucket { shared, task });
+        buckets.insert(bucket, Arc::downgrade(&watched));
+        watched
+    }
+}
+
+impl Drop for WatchedBucket {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Shared {
+    /// Follows the logs of all nodes that reads go to, until it is aborted.
+    async fn follow_all(self: Arc<Shared>) {
+        loop {
+            self.apply_layout();
+            let nodes = self.state().nodes.clone();
+            let other_nodes = async {
+                while self.has_nodes(&nodes) {
+                    sleep(Duration::from_millis(WATCH_CHECK_MS)).await;
+                    self.apply_layout();
+                }
+            };
+            tokio::select! {
+                biased;
+                () = other_nodes => {}
+                _ = join_all(nodes.iter().map(|node| self.follow(*node))), if !nodes.is_empty() => {}
+            }
+        }
+    }
+
+    fn has_nodes(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.state().nodes == *nodes
+    }
+
+    fn apply_layout(&self) {
+        let mut state = self.state();
+        let layout = self.router.layout();
+        if state.reads_by.replace(layout.reads_by()) != Some(layout.reads_by()) {
+            state.nodes = state.table.set_read_sets(read_sets(&self.router, &layout).0.sets);
+            state.wakers.values().for_each(|wake| wake.notify_one());
+        }
+    }
+
+    /// Subscribes, reads, waits, as a poll does. Never returns.
+    async fn follow(&self, node: NodeId) {
+        loop {
+            let mut signals = LogSignals::subscribe(&self.router, node, self.bucket).await;
+            while let Some(subscribed) = &mut signals {
+                let head = self.state().table.head(node);
+                let Some(page) = self.read(node, head, "", CHANGE_PAGE_BYTES_MAX).await else { break };
+                self.update(|table| table.advance_head(node, &page));
+                if !page.is_end {
+                    tokio::task::yield_now().await;
+                } else if !subscribed.wait().await {
+                    break;
+                }
+            }
+            drop(signals);
+            self.update(|table| table.unreachable(node));
+            sleep(Duration::from_millis(WATCH_CHECK_MS)).await;
+        }
+    }
+
+    /// `None` if the node does not answer.
+    async fn read(
+        &self,
+        node: NodeId,
+        from: Option<LogPosition>,
+        prefix: &str,
+        bytes_max: usize,
+    ) -> Option<LogPage> {
+        if node == self.router.node() {
+            return self.router.shards().change_logs().read(self.bucket, from, prefix, bytes_max);
+        }
+        let bytes_max = u32::try_from(bytes_max).ok()?;
+        let answer =
+            self.router.ask(node, &Message::ChangeLog { bucket: self.bucket, from, prefix, bytes_max });
+        decode(&answer.await.ok()?).ok()
+    }
+
+    /// Changes the table, and wakes the watchers that it names.
+    fn update(&self, change: impl FnOnce(&mut WatchTable) -> Vec<WatcherId>) {
+        let mut state = self.state();
+        let woken = change(&mut state.table);
+        woken.iter().filter_map(|id| state.wakers.get(id)).for_each(|wake| wake.notify_one());
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LogSignals {
+    /// `None` if the node refuses or does not answer in time.
+    async fn subscribe(router: &Router, node: NodeId, bucket: BucketId) -> Option<LogSignals> {
+        if node == router.node() {
+            return Some(LogSignals::Local(subscribe_to_log(router, bucket)));
+        }
+        let notify = Arc::new(Notify::new());
+        let subscriber = router.subscriptions().join(node, WireWatched::Bucket { bucket }, &notify);
+        while !subscriber.is_subscribed() {
+            if subscriber.is_lost() {
+                return None;
+            }
+            notify.notified().await;
+        }
+        Some(LogSignals::Remote(subscriber, notify))
+    }
+
+    /// Waits until the log has grown since the last call. Returns `false` if the subscription has ended.
+    async fn wait(&mut self) -> bool {
+        match self {
+            LogSignals::Local(signals) => {
+                signals.notified().await;
+                true
+            }
+            LogSignals::Remote(subscriber, notify) => {
+                while !subscriber.is_lost() && !subscriber.take_signal() {
+                    notify.notified().await;
+                }
+                !subscriber.is_lost()
+            }
+        }
+    }
+}

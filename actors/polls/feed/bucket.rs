@@ -1,0 +1,331 @@
+//! The feed of a whole bucket: the items that the change logs name, and after a reset a listing of all others.
+//!
+//! The two take turns, so that the logs do not run away from a client while it receives a large bucket. Both read the
+//! present state of an item, so their order does not matter. A page that the listing has read ahead is no longer present
+//! once the logs name its partition, and is dropped.
+
+use super::{EmitEvent, Feed, FeedEvent};
+use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep, WatchedBuckets};
+use crate::range_poll::{RangeChange, RangeChanges};
+use futures_util::future::{join, join_all};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
+use troupe_base::limits::{
+    CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
+};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::SeenMarker;
+use troupe_quorum::ReadError;
+use troupe_quorum::index::{IndexEntry, IndexPages};
+use troupe_quorum::router::Router;
+use troupe_shard::{LogPosition, PollError};
+use troupe_store::range::KeyRange;
+
+/// What a client has received of a bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BucketPosition {
+    /// A cursor in the change log of each node.
+    pub logs: Vec<LogPosition>,
+    /// While the bucket is being listed: the last partition that was sent whole, or nothing before the first.
+    pub listed_upto: Option<String>,
+}
+
+/// The changes of the partitions of a bucket whose keys begin with a prefix. Each replica logs a write at its own time, so
+/// the feed may emit the same state of an item once for each.
+pub struct BucketFeed {
+    router: Arc<Router>,
+    bucket: BucketId,
+    prefix: String,
+    watch: BucketWatch,
+    /// The rest of the last [`WatchStep::Changed`].
+    changed: Option<ChangedItems>,
+    listing: Option<BucketListing>,
+    is_listings_turn: bool,
+    owes_ready: bool,
+    emitted: Option<BucketPosition>,
+}
+
+struct ChangedItems {
+    keys: BTreeMap<Partition, LoggedItems>,
+    /// The reads of the first partitions, each with how many items it has returned.
+    reading: VecDeque<(RangeChanges, usize)>,
+}
+
+#[derive(Default)]
+struct BucketListing {
+    /// The last partition that was sent whole; empty before the first.
+    after: String,
+    next: VecDeque<Partition>,
+    /// The read of the first of `next`, once it is that partition's turn.
+    reading: Option<RangeChanges>,
+    /// The reads of the following ones, each with its first page.
+    ahead: BTreeMap<Partition, RangeChanges>,
+}
+
+impl BucketListing {
+    /// Takes the read of `first`. If that has not begun, the next partitions are read beside it.
+    async fn take_read(
+        &mut self,
+        router: &Arc<Router>,
+        first: &Partition,
+    ) -> Result<RangeChanges, ReadError> {
+        if let Some(changes) = self.reading.take().or_else(|| self.ahead.remove(first)) {
+            return Ok(changes);
+        }
+        let next = self.next.iter().take(WATCH_PARTITIONS_AHEAD);
+        let bytes_max = PAGE_BYTES_MAX / next.len().max(1);
+        let begin = async |partition: &Partition| {
+            let mut changes =
+                RangeChanges::new(router, partition, KeyRange::all(), SeenMarker::default()).await?;
+            changes.read_ahead(bytes_max).await;
+            Ok::<_, ReadError>((partition.clone(), changes))
+        };
+        let others = next.skip(1).filter(|partition| !self.ahead.contains_key(partition));
+        let (first, others) = join(begin(first), join_all(others.map(begin))).await;
+        // A later partition that cannot be read fails in its turn.
+        self.ahead.extend(others.into_iter().flatten());
+        Ok(first?.1)
+    }
+}
+
+impl BucketFeed {
+    /// Continues from `position`. If that is not possible, the first event is a reset.
+    pub fn new(
+        router: Arc<Router>,
+        buckets: &WatchedBuckets,
+        bucket: BucketId,
+        prefix: String,
+        position: BucketPosition,
+    ) -> BucketFeed {
+        let is_inside = |after: &String| after.is_empty() || after.starts_with(&prefix);
+        let is_usable = position.listed_upto.as_ref().is_none_or(is_inside);
+        let BucketPosition { logs, listed_upto } =
+            if is_usable { position } else { BucketPosition::default() };
+        BucketFeed {
+            watch: buckets.watch(&router, bucket, prefix.clone(), &logs),
+            router,
+            bucket,
+            prefix,
+            changed: None,
+            listing: listed_upto
+                .filter(|_| !is_on(Mutation::ListingNotResumed))
+                .map(|after| BucketListing { after, ..BucketListing::default() }),
+            is_listings_turn: false,
+            owes_ready: true,
+            emitted: None,
+        }
+    }
+
+    async fn step(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<bool, ReadError> {
+        if self.changed.is_none() && !(self.is_listings_turn && self.listing.is_some()) {
+            let step = self.watch.next_step().await?;
+            if self.listing.is_none() && self.watch.is_caught_up() && std::mem::take(&mut self.owes_ready) {
+                emit(FeedEvent::Ready);
+                self.emitted = None;
+                self.emit_position(emit);
+            }
+            match step {
+                WatchStep::Reset => {
+                    emit(FeedEvent::Reset(None, &BucketPosition::default()));
+                    self.listing = Some(BucketListing::default());
+                    self.owes_ready = true;
+                    self.emitted = None;
+                    return Ok(false);
+                }
+                WatchStep::Changed(keys) => {
+                    let keys =
+                        keys.into_iter().filter_map(|(key, items)| Some((self.partition(key)?, items)));
+                    let keys: BTreeMap<_, _> = keys.collect();
+                    if let Some(listing) = &mut self.listing {
+                        listing.ahead.retain(|partition, _| !keys.contains_key(partition));
+                    }
+                    self.changed = Some(ChangedItems { keys, reading: VecDeque::new() });
+                    if is_on(Mutation::PositionSentBeforeItsItems) {
+                        self.watch.delivered();
+                        self.emit_position(emit);
+                    }
+                }
+                WatchStep::Idle if self.listing.is_some() => self.is_listings_turn = true,
+                WatchStep::Idle => {
+                    self.emit_position(emit);
+                    return Ok(true);
+                }
+            }
+        }
+        match self.changed {
+            Some(_) => self.emit_changed(item_bytes_max, emit).await?,
+            None => self.emit_listed(item_bytes_max, emit).await?,
+        }
+        Ok(false)
+    }
+
+    /// Emits one page of the changed items.
+    async fn emit_changed(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<(), ReadError> {
+        let Some(changed) = &mut self.changed else { return Ok(()) };
+        if changed.reading.is_empty() {
+            let next = changed.keys.iter().take(WATCH_PARTITIONS_AHEAD);
+            let reads = next
+                .map(|(partition, logged)| RangeChanges::of_keys(&self.router, partition, &logged.sort_keys));
+            // A later partition that cannot be read fails in its turn.
+            let mut reads: Vec<RangeChanges> = reads.map_while(Result::ok).collect();
+            let bytes_max = PAGE_BYTES_MAX / reads.len().max(1);
+            join_all(reads.iter_mut().map(|changes| changes.read_ahead(bytes_max))).await;
+            changed.reading.extend(reads.into_iter().map(|changes| (changes, 0)));
+        }
+        if let Some((partition, logged)) = changed.keys.first_key_value() {
+            let (mut changes, mut found) = changed.reading.pop_front().ok_or(ReadError::Unavailable)?;
+            let mut on_change = |change: RangeChange<'_>| match change {
+                RangeChange::Item(sort_key, item) if item.sibling_count() > 0 => {
+                    found += 1;
+                    emit(FeedEvent::Item(partition, sort_key, item));
+                }
+                RangeChange::Item(..) | RangeChange::Marker(_) => {}
+            };
+            let is_one_gone = match changes.next_page(item_bytes_max, &mut on_change).await {
+                Ok(true) => found < logged.sort_keys.len(),
+                Err(ReadError::Poll(PollError::MarkerExpired)) => true,
+                unfinished @ (Ok(false) | Err(ReadError::TooLarge(_))) => {
+                    changed.reading.push_front((changes, found));
+                    return unfinished.map(drop);
+                }
+                Err(error) => {
+                    changed.reading.clear();
+                    return Err(error);
+                }
+            };
+            if !self.watch.confirm_readers(partition.shard(), logged, &changes.readers()) {
+                self.changed = None;
+                self.is_listings_turn = true;
+                return Ok(());
+            }
+            if is_one_gone {
+                return Err(PollError::MarkerExpired.into());
+            }
+            changed.keys.pop_first();
+        }
+        if changed.keys.is_empty() {
+            self.watch.delivered();
+            self.changed = None;
+            self.is_listings_turn = true;
+            self.emit_position(emit);
+        }
+        Ok(())
+    }
+
+    /// Emits one page of the listing. It may skip deletions and be repeated after an error, because the logs name
+    /// whatever has changed since the reset.
+    async fn emit_listed(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<(), ReadError> {
+        let next = match &self.listing {
+            Some(listing) if listing.next.is_empty() => self.partitions_after(&listing.after).await?,
+            Some(_) | None => Vec::new(),
+        };
+        let Some(listing) = &mut self.listing else { return Ok(()) };
+        listing.next.extend(next);
+        let Some(partition) = listing.next.front().cloned() else {
+            self.listing = None;
+            self.is_listings_turn = false;
+            return Ok(());
+        };
+        let mut changes = listing.take_read(&self.router, &partition).await?;
+        let mut on_change = |change: RangeChange<'_>| match change {
+            RangeChange::Item(sort_key, item) if item.sibling_count() > 0 && !item.is_tombstone() => {
+                emit(FeedEvent::Item(&partition, sort_key, item));
+            }
+            RangeChange::Item(..) | RangeChange::Marker(_) => {}
+        };
+        let is_last = changes.next_page(item_bytes_max, &mut on_change).await;
+        if matches!(is_last, Ok(false) | Err(ReadError::TooLarge(_))) {
+            listing.reading = Some(changes);
+        }
+        if is_last? {
+            partition.key.as_str().clone_into(&mut listing.after);
+            listing.next.pop_front();
+            self.emit_position(emit);
+        }
+        self.is_listings_turn = false;
+        Ok(())
+    }
+
+    /// The next partitions of the index; none at its end.
+    async fn partitions_after(&self, after: &str) -> Result<Vec<Partition>, ReadError> {
+        let mut range = KeyRange::prefix(&self.prefix);
+        if !after.is_empty() {
+            range.pass(after);
+        }
+        let mut index = IndexPages::new(Arc::clone(&self.router), self.bucket, range, None);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        while bytes < WATCH_INDEX_BYTES_MAX
+            && let IndexEntry::Partition(key, _, _) = index.next().await?
+        {
+            bytes += CHANGE_BYTES_FIXED + key.len();
+            keys.extend(PartitionKey::new(&key).ok().and_then(|key| self.partition(key)));
+        }
+        Ok(keys)
+    }
+
+    /// `None` outside the prefix, which may be all that the client is permitted to read.
+    fn partition(&self, key: PartitionKey) -> Option<Partition> {
+        key.as_str().starts_with(&self.prefix).then(|| Partition::new(self.bucket, key))
+    }
+
+    fn emit_position(&mut self, emit: EmitEvent<'_, BucketPosition>) {
+        let listed_upto = self.listing.as_ref().map(|listing| listing.after.clone());
+        let position = BucketPosition { logs: self.watch.positions(), listed_upto };
+        if self.emitted.as_ref() != Some(&position) {
+            emit(FeedEvent::Position(&position));
+            self.emitted = Some(position);
+        }
+    }
+}
+
+impl Feed for BucketFeed {
+    type Position = BucketPosition;
+
+    async fn next_page(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<bool, ReadError> {
+        match self.step(item_bytes_max, emit).await {
+            // An item of a log is gone: its tombstone was collected before the client received it.
+            Err(ReadError::Poll(PollError::MarkerExpired)) => {
+                self.watch = self.watch.without_positions();
+                self.changed = None;
+                self.listing = None;
+                Ok(false)
+            }
+            is_last => is_last,
+        }
+    }
+
+    async fn changed(&mut self) {
+        self.watch.changed().await;
+    }
+
+    fn pending_bytes(&self) -> usize {
+        let changed = self.changed.iter().flat_map(|changed| &changed.keys);
+        let changed = changed.flat_map(|(partition, logged)| {
+            logged.sort_keys.iter().map(SortKey::as_str).chain([partition.key.as_str()])
+        });
+        let listed =
+            self.listing.iter().flat_map(|listing| &listing.next).map(|partition| partition.key.as_str());
+        let reads = self.changed.iter().flat_map(|changed| &changed.reading).map(|(changes, _)| changes);
+        let reads = reads.chain(self.listing.iter().flat_map(|listing| listing.ahead.values()));
+        let ahead = reads.map(RangeChanges::bytes_ahead);
+        changed.chain(listed).map(|key| CHANGE_BYTES_FIXED + key.len()).chain(ahead).sum()
+    }
+}

@@ -1,0 +1,467 @@
+//! Reading what changed in a range since a seen marker.
+
+pub mod core;
+pub mod marker;
+#[cfg(test)]
+mod tests;
+
+use self::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums, ReplicaRepair};
+use self::marker::{ReplicaChanges, RowsSince};
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
+use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::{Expiry, Item, SeenMarker};
+use troupe_control::layout::Layout;
+use troupe_quorum::ReadError;
+use troupe_quorum::local_replica::{self, PageRequest};
+use troupe_quorum::message::{
+    AwaitedState, ChangedKeysAnswer, ChangesAnswer, Message, WireHash, WireRange, WireSelection, WireSince,
+};
+use troupe_quorum::page::items::{ItemFilter, ItemsReader, PageQuery, ReadProgress};
+use troupe_quorum::page::merge::MergedPage;
+use troupe_quorum::page::{ChangedKeys, PageBudget, PageLimits, Selection, weight};
+use troupe_quorum::range_read::fetch::{MergedPages, PageFailure, merged_pages};
+use troupe_quorum::repair::read_repair;
+use troupe_quorum::router::Router;
+use troupe_shard::{Changes, PollError, Since};
+use troupe_store::range::KeyRange;
+
+/// The age at which a follower's seen marker is replaced: half of the time for which every replica accepts it.
+pub fn marker_renewal(router: &Router) -> Duration {
+    Duration::from_millis(router.shards().limits().tombstone_delay_ms / 4)
+}
+
+/// When a marker has to be replaced, at the age of `age_max`; `None` if that is now.
+pub fn renewal_of(seen: &SeenMarker, now: WallMs, age_max: Duration) -> Option<Expiry> {
+    let is_young = |issued: &WallMs| {
+        Duration::from_millis(issued.0.abs_diff(now.0)) < age_max || is_on(Mutation::QuietMarkerNotRenewed)
+    };
+    let issued = seen.issued().filter(is_young)?;
+    let due_ms = issued.0.saturating_add(u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX));
+    Expiry::at_ms(due_ms.min(EXPIRY_UNIX_MS_MAX))
+}
+
+/// What a poll of a range does after a page.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PollVerdict {
+    /// Start the response: there is an unseen item, or the client needs a new marker.
+    Respond,
+    /// No unseen item so far: read the next page.
+    ReadMore,
+    /// The client has seen the whole range: keep waiting.
+    Unchanged,
+}
+
+impl PollVerdict {
+    /// `needs_marker`: the client sent no marker or an aging one, and gets a new one without waiting.
+    pub fn of(has_items: bool, is_last: bool, needs_marker: bool) -> PollVerdict {
+        match (has_items, is_last) {
+            (true, _) => PollVerdict::Respond,
+            (false, false) => PollVerdict::ReadMore,
+            (false, true) if needs_marker => PollVerdict::Respond,
+            (false, true) => PollVerdict::Unchanged,
+        }
+    }
+}
+
+/// A read of what changed in a range. It holds no layout between two pages, and follows layout changes.
+pub struct RangeChanges {
+    router: Arc<Router>,
+    partition: Partition,
+    state: State,
+    has_emitted_marker: bool,
+    /// The next page, if it was read ahead.
+    ahead: Option<Box<Result<ChangedPage, ReadError>>>,
+}
+
+enum State {
+    /// The shortcut while this node is the only replica. A quorum read continues with `rest` and `seen`.
+    Sole {
+        reader: Box<ChangesReader>,
+        rest: KeyRange,
+        seen: SeenMarker,
+    },
+    Quorum(Box<ChangesRead>),
+}
+
+/// What [`RangeChanges`] emits: first the marker, then the items.
+#[derive(Clone, Copy, Debug)]
+pub enum RangeChange<'a> {
+    /// The client's next seen marker. It is valid once the client has received all items.
+    Marker(&'a SeenMarker),
+    /// An item that the client has not seen, in key order. It may be a tombstone.
+    Item(&'a str, &'a Item<'a>),
+}
+
+impl RangeChanges {
+    /// Starts to read what changed in `rest` since `seen`.
+    pub async fn new(
+        router: &Arc<Router>,
+        partition: &Partition,
+        rest: KeyRange,
+        seen: SeenMarker,
+    ) -> Result<RangeChanges, ReadError> {
+        let layout = router.layout();
+        let state = if router.is_sole(&layout, partition.shard()) {
+            let changes = router.shards().changes(partition.hash, rest.clone(), seen.clone()).await?;
+            State::Sole { reader: Box::new(ChangesReader::new(rest.clone(), changes)), rest, seen }
+        } else {
+            // Boxed, so that a waiting poll does not carry the memory for it.
+            State::Quorum(Box::pin(start(router, &layout, partition, rest, seen)).await?)
+        };
+        Ok(RangeChanges::of(router, partition, state))
+    }
+
+    /// A read as if every replica had reported `keys` as its changes. They are read at every reachable replica, because a
+    /// quorum may still lack the commit that one of them has logged. The read's marker is empty.
+    pub(crate) fn of_keys(
+        router: &Arc<Router>,
+        partition: &Partition,
+        keys: &BTreeSet<SortKey>,
+    ) -> Result<RangeChanges, ReadError> {
+        let layout = router.layout();
+        let shard = partition.shard();
+        let rest = KeyRange::all();
+        let seen = SeenMarker::default();
+        let state = if router.is_sole(&layout, shard) {
+            let since = Since::Recent(keys.iter().cloned().collect());
+            let changes = Changes { marker: seen.clone(), since, unseen: None };
+            State::Sole { reader: Box::new(ChangesReader::new(rest.clone(), changes)), rest, seen }
+        } else {
+            let (nodes, quorum) = router.readers(&layout, shard);
+            if nodes.len() < quorum {
+                return Err(ReadError::Unavailable);
+            }
+            let since = RowsSince::Recent(keys.iter().map(|key| key.as_str().to_owned()).collect());
+            let replicas = nodes.into_iter().map(|node| ReplicaChanges::unreported(node, since.clone()));
+            let quorums = PollQuorums::of(&layout, shard);
+            State::Quorum(Box::new(ChangesRead::new(rest, seen, replicas.collect(), quorums)))
+        };
+        Ok(RangeChanges::of(router, partition, state))
+    }
+
+    fn of(router: &Arc<Router>, partition: &Partition, state: State) -> RangeChanges {
+        let router = Arc::clone(router);
+        RangeChanges { router, partition: partition.clone(), state, has_emitted_marker: false, ahead: None }
+    }
+
+    /// The replicas that were read, at which a poller subscribes.
+    pub fn readers(&self) -> Vec<NodeId> {
+        match &self.state {
+            State::Sole { .. } => Vec::new(),
+            State::Quorum(read) => read.readers(),
+        }
+    }
+
+    /// Reads the next page from other nodes, within `bytes_max`, and keeps it for [`RangeChanges::next_page`].
+    pub(crate) async fn read_ahead(&mut self, bytes_max: usize) {
+        let State::Quorum(read) = &mut self.state else { return };
+        let layout = self.router.layout();
+        read.move_to(PollQuorums::of(&layout, self.partition.shard()));
+        let limits = PageLimits { bytes_max, item_bytes_max: bytes_max, ..PageLimits::default() };
+        let page = quorum_page(&self.router, &self.partition, read, limits).await;
+        self.ahead = (!matches!(page, Err(ReadError::TooLarge(_)))).then(|| Box::new(page));
+    }
+
+    /// The bytes of the page that was read ahead.
+    pub(crate) fn bytes_ahead(&self) -> usize {
+        let items = self.ahead.as_deref().into_iter().flatten().flat_map(|page| &page.items);
+        items.map(|(key, item)| weight(key, item)).sum()
+    }
+
+    /// Emits the next page, and returns whether it was the last one.
+    ///
+    /// # Errors
+    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`.
+    pub async fn next_page(
+        &mut self,
+        item_bytes_max: usize,
+        emit: &mut (dyn FnMut(RangeChange<'_>) + Send),
+    ) -> Result<bool, ReadError> {
+        let RangeChanges { router, partition, state, has_emitted_marker, ahead } = self;
+        // Held until the page is read.
+        let layout = router.layout();
+        loop {
+            match state {
+                State::Sole { reader, rest, .. } if router.is_sole(&layout, partition.shard()) => {
+                    let shards = router.shards();
+                    let budget = &mut PageBudget::new(PageLimits::default());
+                    let readers = std::slice::from_ref(&reader.items);
+                    local_replica::fetch_items(shards, partition.hash, readers, budget).done().await?;
+                    let snapshot = shards.store().snapshot()?;
+                    // The marker comes first, but not from a read that has to be repeated.
+                    let mut marker = (!*has_emitted_marker).then_some(RangeChange::Marker(&reader.marker));
+                    let on_item = &mut |key: &str, item: &Item<'_>| {
+                        marker.take().into_iter().for_each(&mut *emit);
+                        rest.pass(key);
+                        emit(RangeChange::Item(key, item));
+                    };
+                    let items = &mut reader.items;
+                    let hash = partition.hash;
+                    items.set_time(shards.time().now());
+                    let progress =
+                        local_replica::read_items(&snapshot, hash, items, item_bytes_max, budget, on_item)?;
+                    marker.into_iter().for_each(emit);
+                    *has_emitted_marker = true;
+                    return Ok(progress != ReadProgress::More);
+                }
+                State::Sole { rest, seen, .. } => {
+                    let read =
+                        Box::pin(start(router, &layout, partition, rest.clone(), seen.clone())).await?;
+                    *state = State::Quorum(read);
+                }
+                State::Quorum(read) => {
+                    // The readers of a page that was read ahead stay those that the caller is told of.
+                    if ahead.is_none() {
+                        read.move_to(PollQuorums::of(&layout, partition.shard()));
+                    }
+                    let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+                    let mut page = match ahead.take() {
+                        Some(page) => (*page)?,
+                        None => Box::pin(quorum_page(router, partition, read, limits)).await?,
+                    };
+                    let now = router.shards().time().now();
+                    page.items.iter_mut().for_each(|(_, item)| _ = item.expire(now));
+                    if !std::mem::replace(has_emitted_marker, true) {
+                        emit(RangeChange::Marker(&read.marker()));
+                    }
+                    page.items.iter().for_each(|(key, item)| emit(RangeChange::Item(key, item)));
+                    return Ok(page.is_last);
+                }
+            }
+        }
+    }
+}
+
+/// Asks every replica what changed since `seen`. After the hedge delay, a write quorum of answers is enough. If no more
+/// replicas can be reached, a read quorum is.
+async fn start(
+    router: &Router,
+    layout: &Layout,
+    partition: &Partition,
+    range: KeyRange,
+    seen: SeenMarker,
+) -> Result<Box<ChangesRead>, ReadError> {
+    let shard = partition.shard();
+    let own = router.node();
+    let (nodes, _) = router.readers(layout, shard);
+    let quorums = PollQuorums::of(layout, shard);
+    let needed = quorums.read.read_quorum;
+    let wanted = quorums.read.repair_quorum;
+    let has_own = || nodes.contains(&own) && router.shards().may_read(shard);
+    let remote = || nodes.iter().copied().filter(|node| *node != own);
+    // A wait can save two round trips to the nearest replica, and may take one.
+    let round_trip_us = remote().next().and_then(|node| router.peers().links().get(&node)?.round_trip_us);
+    let wait_ms = u16::try_from(round_trip_us.unwrap_or(0) / 1000).unwrap_or(u16::MAX);
+    let own_change = match wait_ms > 0 && has_own() {
+        true => own_change(router, partition, &range, &seen).await,
+        false => None,
+    };
+    let awaited =
+        own_change.as_ref().map(|(key, hash)| AwaitedState { sort_key: key.as_str(), hash: *hash, wait_ms });
+    let mut pending: FuturesUnordered<_> =
+        remote().map(|node| remote_changes(router, node, partition, &range, &seen, awaited)).collect();
+    let mut replicas = Vec::new();
+    let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&nodes)));
+    let mut is_late = false;
+    while !pending.is_empty() && (!is_late || replicas.len() + usize::from(has_own()) < wanted) {
+        tokio::select! {
+            biased;
+            answer = pending.next() => replicas.extend(answer.flatten().transpose()?),
+            () = &mut hedge_delay, if !is_late => is_late = true,
+        }
+    }
+    // This node's replica reports last, so that it has the writes that the others have reported.
+    if has_own() {
+        let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await?;
+        replicas.insert(0, ReplicaChanges::of(own, changes));
+    }
+    if replicas.len() < needed {
+        return Err(ReadError::Unavailable);
+    }
+    Ok(Box::new(ChangesRead::new(range, seen, replicas, quorums)))
+}
+
+/// An item that has changed at this node's replica since `seen`, and its state hash.
+async fn own_change(
+    router: &Router,
+    partition: &Partition,
+    range: &KeyRange,
+    seen: &SeenMarker,
+) -> Option<(SortKey, WireHash)> {
+    let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await.ok()?;
+    let Since::Recent(mut keys) = changes.since else { return None };
+    let key = ItemKey { partition: partition.hash, sort_key: keys.pop()? };
+    let hash = local_replica::item_hash(router.shards(), &key).await.ok()?.reply?;
+    Some((key.sort_key, WireHash(hash)))
+}
+
+/// `None` if the replica fails or may not vote.
+fn remote_changes(
+    router: &Router,
+    node: NodeId,
+    partition: &Partition,
+    range: &KeyRange,
+    seen: &SeenMarker,
+    awaited: Option<AwaitedState<'_>>,
+) -> impl Future<Output = Option<Result<ReplicaChanges, PollError>>> + use<> {
+    let partition = partition.hash.0;
+    let marker = seen.seen.clone();
+    let answer =
+        router.ask(node, &Message::Changes { partition, range: WireRange::of(range), marker, awaited });
+    async move {
+        let body = answer.await.ok()?;
+        let answer = ChangesAnswer::decode(&body).ok().filter(|answer| answer.may_vote)?;
+        let since = match answer.since {
+            WireSince::Everything => RowsSince::Everything,
+            WireSince::Recent(keys) => RowsSince::Recent(keys.into_iter().map(Into::into).collect()),
+            WireSince::Unseen => RowsSince::Unseen,
+            WireSince::Expired => return Some(Err(PollError::MarkerExpired)),
+        };
+        let changes = ReplicaChanges { reach: answer.reach, ..ReplicaChanges::unreported(node, since) };
+        Some(Ok(changes.with_hashes(answer.hashes.into_iter().map(|hash| hash.0))))
+    }
+}
+
+async fn quorum_page(
+    router: &Router,
+    partition: &Partition,
+    read: &mut ChangesRead,
+    limits: PageLimits,
+) -> Result<ChangedPage, ReadError> {
+    let mut effects = read.next_page();
+    loop {
+        let mut event = None;
+        for effect in effects {
+            event = Some(match effect {
+                Effect::List(selection, since) => {
+                    let list = |(node, seen)| changed_keys(router, node, partition, &selection, seen);
+                    Event::Listed(join_all(since.into_iter().map(list)).await)
+                }
+                Effect::Read(nodes, keys) => {
+                    match read_items(router, &nodes, partition, keys, limits).await {
+                        Ok(items) => Event::Read(Ok(items)),
+                        Err(PageFailure::Replica(node)) => Event::Read(Err(node)),
+                        Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),
+                    }
+                }
+                Effect::Repair(repairs) => {
+                    Event::Repaired(store_page(router, partition, read, &repairs).await)
+                }
+                Effect::RepairLater(repairs) => {
+                    drop(repair(router, partition, &repairs));
+                    continue;
+                }
+                Effect::Emit(page) => return Ok(page),
+                Effect::Expired => return Err(PollError::MarkerExpired.into()),
+                Effect::Unavailable => return Err(ReadError::Unavailable),
+            });
+        }
+        effects = read.step(event.ok_or(ReadError::Unavailable)?);
+    }
+}
+
+async fn changed_keys(
+    router: &Router,
+    node: NodeId,
+    partition: &Partition,
+    selection: &Selection,
+    seen: Vec<(WriterId, u64)>,
+) -> Option<ChangedKeys> {
+    if node == router.node() {
+        return local_replica::changed_keys(router.shards(), partition.hash, selection, seen).await.ok();
+    }
+    let partition = partition.hash.0;
+    let selection = WireSelection::of(selection);
+    let body = router.ask(node, &Message::ChangedKeys { partition, selection, marker: seen }).await.ok()?;
+    let answer = ChangedKeysAnswer::decode(&body).ok()?;
+    let keys = answer.keys.into_iter().map(str::to_owned).collect();
+    Some(ChangedKeys { keys, upto: answer.upto.map(str::to_owned) })
+}
+
+async fn read_items(
+    router: &Router,
+    nodes: &[NodeId],
+    partition: &Partition,
+    keys: Vec<SortKey>,
+    limits: PageLimits,
+) -> Result<ItemsRead, PageFailure> {
+    let keys = Selection::Keys(keys);
+    let queries = &[PageQuery::new(&keys, limits.items_max, true)];
+    let request = PageRequest { partition: partition.hash, queries, limits };
+    let MergedPages { mut pages, hashes, .. } = merged_pages(router, nodes, request, true).await?;
+    let MergedPage { page, repairs, clock } = pages.pop().ok_or(PageFailure::Replica(nodes[0]))?;
+    let upto = page.upto.map(Cow::into_owned);
+    Ok(ItemsRead { items: page.items, upto, differing: repairs, clock, hashes })
+}
+
+/// Carries out [`Effect::Repair`], and returns the replicas that have stored their part.
+async fn store_page(
+    router: &Router,
+    partition: &Partition,
+    read: &ChangesRead,
+    repairs: &[ReplicaRepair],
+) -> BTreeSet<NodeId> {
+    let mut pending = repair(router, partition, repairs);
+    let mut stored = BTreeSet::new();
+    let mut stand_ins = read.stand_ins();
+    let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&read.readers())));
+    while !read.is_repaired(&stored) {
+        tokio::select! {
+            biased;
+            Some(outcome) = pending.next() => stored.extend(outcome.ok().flatten()),
+            () = &mut hedge_delay, if !stand_ins.is_empty() => {
+                let states: BTreeMap<_, _> = repairs.iter().flat_map(|(_, states)| states.clone()).collect();
+                let states = Vec::from_iter(states);
+                let whole: Vec<_> = stand_ins.drain(..).map(|node| (node, states.clone())).collect();
+                pending.extend(repair(router, partition, &whole));
+            }
+            else => break,
+        }
+    }
+    stored
+}
+
+/// Starts the repairs, which continue when the result is dropped. Each resolves to its replica if that stored it.
+fn repair(
+    router: &Router,
+    partition: &Partition,
+    repairs: &[ReplicaRepair],
+) -> FuturesUnordered<JoinHandle<Option<NodeId>>> {
+    let send = |&(node, ref states): &ReplicaRepair| {
+        let stored = read_repair(router, node, partition, states.iter().map(|(key, item)| (key, item)));
+        router.spawn(async move { stored.await.then_some(node) })
+    };
+    repairs.iter().map(send).collect()
+}
+
+/// A reader of the items that changed.
+///
+/// Its snapshots are taken after the shard reported the changes. They therefore contain everything that the marker covers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangesReader {
+    /// Reads the changed items.
+    pub items: ItemsReader,
+    /// The client's next seen marker.
+    pub marker: SeenMarker,
+}
+
+impl ChangesReader {
+    /// A reader of the `changes` that the shard reported for `range`.
+    pub fn new(range: KeyRange, changes: Changes) -> ChangesReader {
+        let selection = match changes.since {
+            Since::Everything | Since::Unseen => Selection::Range(range),
+            Since::Recent(keys) => Selection::Keys(keys),
+        };
+        let filter = ItemFilter { with_tombstones: true, conflicts_only: false, unseen: changes.unseen };
+        ChangesReader { items: ItemsReader::new(selection, filter, None), marker: changes.marker }
+    }
+}

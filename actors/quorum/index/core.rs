@@ -1,0 +1,233 @@
+//! Lists a bucket's partitions from several nodes, so that a read quorum of every shard takes part.
+//!
+//! Replicas with the same digest for a partition hold the same live values, and so the same counters. Where digests
+//! differ, the partition is counted over merged keys ([`crate::page::partitions`]). A replica omits a partition without values.
+//! If all replicas omit it, their join has no values either.
+
+use crate::page::ResultLimit;
+use crate::page::merge::order;
+use crate::page::partitions::{CountedPartition, PartitionsPage};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use troupe_base::ids::{BucketId, NodeId, PartitionHash, PartitionKey, ShardIndex};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_store::partition::PartitionCounters;
+use troupe_store::range::KeyRange;
+
+/// The read sets of all shards. Shards with the same replicas share one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReadSets {
+    /// Each set with its read quorum.
+    pub sets: Vec<(Vec<NodeId>, usize)>,
+    pub by_shard: Vec<u16>,
+}
+
+impl ReadSets {
+    fn of(&self, shard: ShardIndex) -> &(Vec<NodeId>, usize) {
+        &self.sets[usize::from(self.by_shard[shard.index()])]
+    }
+}
+
+/// What the shell must do next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum IndexStep {
+    /// Ask each of these nodes for a page of its range, and report [`IndexRead::page`] or [`IndexRead::failed`].
+    Ask(Vec<(NodeId, KeyRange)>),
+    /// Count a partition over the merged keys of these replicas, and report [`IndexRead::counted`].
+    Count(String, Vec<NodeId>),
+    /// Return a partition to the client, with its digest if the replicas agree on it.
+    Emit(String, PartitionCounters, Option<u64>),
+    /// The end of the listing. If the limit ended it, this is the first key that was left out.
+    End(Option<String>),
+    /// Too few replicas of some shard answered.
+    Unavailable,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IndexRead {
+    bucket: BucketId,
+    sets: ReadSets,
+    /// The nodes that are read and have not failed.
+    sources: BTreeMap<NodeId, Source>,
+    /// Nodes that can replace a failed one, the nearest first.
+    spare: VecDeque<NodeId>,
+    /// The part of the range that has not been emitted.
+    rest: KeyRange,
+    limit: ResultLimit,
+    /// A partition that was recounted and not yet emitted.
+    counted: Option<(String, PartitionCounters)>,
+}
+
+/// One node's buffered rows and cursor.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Source {
+    rows: VecDeque<CountedPartition>,
+    /// Not yet read; `None` once the node holds nothing more.
+    rest: Option<KeyRange>,
+    voteless: BTreeSet<ShardIndex>,
+}
+
+impl IndexRead {
+    /// A reader of at most `limit` partitions of `range`. `nodes` are the reachable nodes, the nearest first.
+    pub fn new(
+        bucket: BucketId,
+        sets: ReadSets,
+        nodes: Vec<NodeId>,
+        range: KeyRange,
+        limit: Option<u64>,
+    ) -> IndexRead {
+        let sources = BTreeMap::new();
+        let spare = nodes.into();
+        IndexRead { bucket, sets, sources, spare, rest: range, limit: ResultLimit(limit), counted: None }
+    }
+
+    /// Continues at the replicas of another layout version.
+    pub fn move_to(&mut self, sets: ReadSets, nodes: Vec<NodeId>) {
+        self.sets = sets;
+        self.sources = BTreeMap::new();
+        self.spare = nodes.into();
+    }
+
+    /// The next step. A partition is emitted only when every source has returned its next partition or its end.
+    pub fn proceed(&mut self) -> IndexStep {
+        // A loop, not recursion: any number of partitions may be skipped.
+        loop {
+            if let Some(next) = self.step() {
+                return next;
+            }
+        }
+    }
+
+    /// The step for the next partition; `None` if it is skipped.
+    fn step(&mut self) -> Option<IndexStep> {
+        if let Some((key, counters)) = self.counted.take() {
+            return self.emit(key, counters, None);
+        }
+        if !self.cover() {
+            return Some(IndexStep::Unavailable);
+        }
+        let unknown = |source: &Source| if source.rows.is_empty() { source.rest.clone() } else { None };
+        let asks = self.sources.iter().filter_map(|(node, source)| Some((*node, unknown(source)?)));
+        let asks: Vec<_> = asks.collect();
+        if !asks.is_empty() {
+            return Some(IndexStep::Ask(asks));
+        }
+        let is_descending = self.rest.descending;
+        let heads = self.sources.values().filter_map(|source| Some(source.rows.front()?.key.as_str()));
+        let Some(key) = heads.min_by(|a, b| order(a, b, is_descending)).map(str::to_owned) else {
+            return Some(IndexStep::End(None));
+        };
+        self.judge(key)
+    }
+
+    /// Buffers a node's page.
+    pub fn page(&mut self, node: NodeId, page: PartitionsPage) {
+        let Some(source) = self.sources.get_mut(&node) else { return };
+        source.rows.extend(page.rows);
+        source.voteless = page.voteless;
+        match (page.upto, &mut source.rest) {
+            (Some(key), Some(rest)) => rest.pass(&key),
+            (_, rest) => *rest = None,
+        }
+        source.rest = source.rest.take().filter(|rest| !rest.is_void());
+    }
+
+    /// A node did not answer. Spare nodes replace it from the current key on.
+    pub fn failed(&mut self, node: NodeId) {
+        self.sources.remove(&node);
+    }
+
+    /// A partition was counted over merged keys.
+    pub fn counted(&mut self, key: String, counters: PartitionCounters) {
+        self.pass(&key);
+        self.counted = Some((key, counters));
+    }
+
+    /// Emits the partition if its replicas agree on it, and has it recounted otherwise.
+    fn judge(&mut self, key: String) -> Option<IndexStep> {
+        let Ok(partition) = PartitionKey::new(&key) else {
+            self.pass(&key);
+            return None;
+        };
+        let shard = PartitionHash::of(self.bucket, &partition).shard();
+        let (replicas, quorum) = self.sets.of(shard);
+        let voters: Vec<NodeId> = self.voters(replicas, shard).collect();
+        if voters.len() < *quorum {
+            return Some(IndexStep::Unavailable);
+        }
+        let rows: Vec<Option<&CountedPartition>> =
+            voters.iter().map(|node| self.sources[node].rows.front().filter(|row| row.key == key)).collect();
+        let first = rows.iter().copied().flatten().next().cloned();
+        let Some(first) = first else {
+            // Only former replicas of the shard list it.
+            self.pass(&key);
+            return None;
+        };
+        let agrees = |row: &Option<&CountedPartition>| row.is_some_and(|row| *row == first);
+        if rows.iter().all(agrees) || is_on(Mutation::IndexFromOneReplica) {
+            self.pass(&key);
+            self.emit(key, first.counters, Some(first.digest))
+        } else {
+            Some(IndexStep::Count(key, voters))
+        }
+    }
+
+    fn emit(&mut self, key: String, counters: PartitionCounters, digest: Option<u64>) -> Option<IndexStep> {
+        if counters.entries == 0 {
+            return None;
+        }
+        Some(if self.limit.admits() {
+            IndexStep::Emit(key, counters, digest)
+        } else {
+            IndexStep::End(Some(key))
+        })
+    }
+
+    fn pass(&mut self, key: &str) {
+        for source in self.sources.values_mut() {
+            if source.rows.front().is_some_and(|row| row.key == key) {
+                source.rows.pop_front();
+            }
+        }
+        self.rest.pass(key);
+    }
+
+    fn voters(&self, replicas: &[NodeId], shard: ShardIndex) -> impl Iterator<Item = NodeId> {
+        let votes = move |node: &&NodeId| {
+            self.sources.get(*node).is_some_and(|source| !source.voteless.contains(&shard))
+        };
+        replicas.iter().filter(votes).copied()
+    }
+
+    /// Adds spare nodes until a quorum of each shard's replicas is read. Returns `false` if there are too few.
+    fn cover(&mut self) -> bool {
+        let voteless: BTreeSet<(NodeId, u16)> = self
+            .sources
+            .iter()
+            .flat_map(|(node, source)| {
+                source.voteless.iter().map(|shard| (*node, self.sets.by_shard[shard.index()]))
+            })
+            .collect();
+        for at in 0..self.sets.sets.len() {
+            // A node without a vote in one shard of a set is not counted in any of them.
+            let votes = |node: &NodeId| u16::try_from(at).is_ok_and(|at| !voteless.contains(&(*node, at)));
+            loop {
+                let (replicas, quorum) = &self.sets.sets[at];
+                let is_source = |node: &&NodeId| self.sources.contains_key(*node) && votes(node);
+                if replicas.iter().filter(is_source).count() >= *quorum {
+                    break;
+                }
+                let Some(next) = self.spare.iter().position(|node| replicas.contains(node)) else {
+                    return false;
+                };
+                let Some(node) = self.spare.remove(next) else { return false };
+                let source = Source {
+                    rows: VecDeque::new(),
+                    rest: Some(self.rest.clone()).filter(|rest| !rest.is_void()),
+                    voteless: BTreeSet::new(),
+                };
+                self.sources.insert(node, source);
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,190 @@
+//! Reading one item at a quorum.
+
+pub mod core;
+
+use self::core::{Effect, Event, ItemRead, ReplicaItem};
+use crate::error::ReadError;
+use crate::local_replica::{self, Vote};
+use crate::message::{DigestAnswer, Message, StateAnswer};
+use crate::repair::{RepairTime, read_repair};
+use crate::router::Router;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use troupe_base::ids::{ItemKey, NodeId, Partition};
+use troupe_causality::Item;
+use troupe_control::layout::{Layout, ReplicaSet};
+
+/// A reply as an event of the core; or the size of a state that exceeds the reader's limit.
+type Reply = Result<Event, usize>;
+
+/// Where the result of a read came from.
+#[derive(Default)]
+pub struct Sources {
+    pub readers: Vec<NodeId>,
+    /// Whether this node is one of several replicas, and returned that very state.
+    pub is_held_here: bool,
+}
+
+/// Passes the merged item to `render`.
+pub async fn read<T>(
+    router: &Router,
+    partition: &Partition,
+    key: &ItemKey,
+    bytes_max: usize,
+    repair_time: RepairTime,
+    render: impl FnOnce(&Item<'_>) -> T,
+) -> Result<(T, Sources), ReadError> {
+    let layout = router.layout();
+    let shard = partition.shard();
+    if router.is_sole(&layout, shard) {
+        local_replica::fetch_item(router.shards(), key).done().await?;
+        let snapshot = router.shards().store().snapshot()?;
+        let mut item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
+        hide_expired(router, &mut item);
+        return Ok((render(&item), Sources::default()));
+    }
+    // Boxed, so that a waiting poll does not carry the memory for it.
+    let (mut item, sources) =
+        Box::pin(read_quorum(router, &layout, partition, key, bytes_max, repair_time)).await?;
+    hide_expired(router, &mut item);
+    Ok((render(&item), sources))
+}
+
+/// Reads no clock for an item without an expiring value.
+fn hide_expired(router: &Router, item: &mut Item<'_>) {
+    if item.next_expiry().is_some() {
+        item.expire(router.shards().time().now());
+    }
+}
+
+async fn read_quorum(
+    router: &Router,
+    layout: &Layout,
+    partition: &Partition,
+    key: &ItemKey,
+    bytes_max: usize,
+    repair_time: RepairTime,
+) -> Result<(Item<'static>, Sources), ReadError> {
+    let shard = partition.shard();
+    let own = router.node();
+    let set = layout.read_set(shard);
+    let candidates = router.nearest(&set.nodes);
+    router.await_row_check(&candidates, key.partition).await;
+    let hedge_delay = router.hedge_delay(&candidates);
+    let (mut read, mut effects) = match repair_time {
+        RepairTime::BeforeAnswer => ItemRead::start(candidates, set, layout.other_sets(shard)),
+        RepairTime::Background => ItemRead::start(
+            candidates,
+            &ReplicaSet { repair_quorum: set.read_quorum, ..set.clone() },
+            Vec::new(),
+        ),
+    };
+    let mut pending: FuturesUnordered<BoxFuture<'_, Reply>> = FuturesUnordered::new();
+    let sources = |read: &ItemRead| Sources { readers: read.readers(), is_held_here: read.is_answer_of(own) };
+    let repair = |node, item: &Item<'_>| {
+        router.counts().repaired(1);
+        router.spawn(read_repair(router, node, partition, [(&key.sort_key, item)]))
+    };
+    loop {
+        for effect in effects {
+            match effect {
+                Effect::AskState(node) if node == own => {
+                    pending.push(Box::pin(local_state(router, key, bytes_max)));
+                }
+                Effect::AskHash(node) if node == own => pending.push(Box::pin(local_hash(router, key))),
+                Effect::AskState(node) => {
+                    let vote = remote_state(router, node, key, bytes_max);
+                    pending.push(Box::pin(async move { state_event(node, vote.await) }));
+                }
+                Effect::AskHash(node) => pending.push(remote_hash(router, node, key)),
+                Effect::Hedge => pending.push(Box::pin(async move {
+                    tokio::time::sleep(hedge_delay).await;
+                    Ok(Event::Late)
+                })),
+                Effect::Repair(nodes, item) if repair_time == RepairTime::Background => {
+                    nodes.into_iter().for_each(|node| drop(repair(node, &item)));
+                    return Ok((item, sources(&read)));
+                }
+                Effect::Repair(nodes, item) => {
+                    for node in nodes {
+                        let stored = repair(node, &item);
+                        let event = async move { Ok(Event::Repaired(node, stored.await.unwrap_or(false))) };
+                        pending.push(Box::pin(event));
+                    }
+                }
+                Effect::RepairLater(nodes, item) => {
+                    nodes.into_iter().for_each(|node| drop(repair(node, &item)));
+                }
+                Effect::Answer(item) => return Ok((item, sources(&read))),
+                Effect::Unavailable => {
+                    router.counts().no_quorum();
+                    return Err(ReadError::Unavailable);
+                }
+            }
+        }
+        let reply = pending.next().await.ok_or(ReadError::Unavailable)?;
+        effects = step(router, &mut read, reply.map_err(ReadError::TooLarge)?);
+    }
+}
+
+/// Passes an event to the core, and counts a hedged request.
+fn step(router: &Router, read: &mut ItemRead, event: Event) -> Vec<Effect> {
+    let is_late = matches!(event, Event::Late);
+    let effects = read.step(event);
+    if is_late && effects.iter().any(|effect| matches!(effect, Effect::AskState(_) | Effect::AskHash(_))) {
+        router.counts().hedged();
+    }
+    effects
+}
+
+async fn local_state(router: &Router, key: &ItemKey, bytes_max: usize) -> Reply {
+    let vote = local_replica::item_state(router.shards(), key, bytes_max, |vote| {
+        let (item, clock) = vote.reply;
+        Vote { counts: vote.counts, reply: item.map(|item| ReplicaItem { item: item.into_owned(), clock }) }
+    });
+    state_event(router.node(), local_replica::or_log(vote.await))
+}
+
+async fn local_hash(router: &Router, key: &ItemKey) -> Reply {
+    let vote = local_replica::item_hash(router.shards(), key).await;
+    Ok(hash_event(router.node(), local_replica::or_log(vote)))
+}
+
+/// Another replica's state of an item, or its size if it exceeds `bytes_max`. `None` if there is no valid answer.
+pub fn remote_state(
+    router: &Router,
+    node: NodeId,
+    key: &ItemKey,
+    bytes_max: usize,
+) -> impl Future<Output = Option<Vote<Result<ReplicaItem, usize>>>> + use<> {
+    let partition = key.partition.0;
+    let sort_key = key.sort_key.as_str();
+    let answer = router.ask(node, &Message::ItemState { partition, sort_key, bytes_max: bytes_max as u64 });
+    async move {
+        let body = answer.await.ok()?;
+        let StateAnswer { may_vote, clock, item } = StateAnswer::decode(&body).ok()?;
+        let item = item.open().ok()?;
+        let clock = clock.open().ok()?;
+        Some(Vote { counts: may_vote, reply: item.map(|item| ReplicaItem { item, clock }) })
+    }
+}
+
+fn remote_hash(router: &Router, node: NodeId, key: &ItemKey) -> BoxFuture<'static, Reply> {
+    let partition = key.partition.0;
+    let sort_key = key.sort_key.as_str();
+    let answer = router.ask(node, &Message::ItemDigest { partition, sort_key });
+    Box::pin(async move {
+        let answer = answer.await.ok().and_then(|body| DigestAnswer::decode(&body).ok());
+        let vote =
+            answer.map(|answer| Vote { counts: answer.may_vote, reply: answer.hash.map(|hash| hash.0) });
+        Ok(hash_event(node, vote))
+    })
+}
+
+fn state_event(node: NodeId, vote: Option<Vote<Result<ReplicaItem, usize>>>) -> Reply {
+    vote.and_then(Vote::counted).map_or(Ok(Event::Failed(node)), |state| Ok(Event::State(node, state?)))
+}
+
+fn hash_event(node: NodeId, vote: Option<Vote<Option<u64>>>) -> Event {
+    vote.and_then(Vote::counted).map_or(Event::Failed(node), |hash| Event::Hash(node, hash.unwrap_or(0)))
+}

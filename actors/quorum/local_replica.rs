@@ -1,0 +1,449 @@
+//! Reads of this node's own replica. The shells of this node call these functions directly; `ReplicaService` calls the same ones
+//! for other nodes and encodes the result.
+//!
+//! Each read first has its rows fetched, so that the calling thread does not wait for the disk.
+
+use crate::error::ReadError;
+use crate::message::PageForm;
+use crate::page::items::{ItemEntry, ItemsReader, PageQuery, ReadProgress, SourcePage};
+use crate::page::merge::HashPage;
+use crate::page::partitions::{
+    CountedPartition, IndexPage, LocalIndexReader, LocalIndexStep, PartitionsPage, outline,
+};
+use crate::page::{ChangedKeys, PageBudget, PageLimits, Selection, weight};
+use std::borrow::Cow;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex, SortKey, WriterId};
+use troupe_base::limits::{EXPIRY_INDEX_ROWS_MAX, PAGE_ITEMS_MAX};
+use troupe_causality::{Context, Item, SeenMarker};
+use troupe_shard::{Shards, Unseen, View};
+use troupe_store::range::KeyRange;
+use troupe_store::readers::Fetch;
+use troupe_store::segments::SegmentSet;
+use troupe_store::{FailureCause, ScannedItem, Snapshot, StoreError, StoreSnapshot, StoredItem};
+
+/// One replica's reply to a read.
+pub struct Vote<T> {
+    /// Whether the reply counts towards a quorum. It is read after the snapshot was taken: a replica that loses rows gives
+    /// up its vote first.
+    pub counts: bool,
+    pub reply: T,
+}
+
+impl<T> Vote<T> {
+    fn of(shards: &Shards, shard: ShardIndex, reply: T) -> Vote<T> {
+        shards.count_client_request();
+        Vote { counts: shards.may_read(shard), reply }
+    }
+
+    /// The reply, if it counts towards a quorum.
+    pub fn counted(self) -> Option<T> {
+        self.counts.then_some(self.reply)
+    }
+}
+
+/// A request for a page of each of several queries, from one snapshot.
+#[derive(Clone, Copy)]
+pub struct PageRequest<'r> {
+    pub partition: PartitionHash,
+    pub queries: &'r [PageQuery<'r>],
+    /// The queries share the limits on bytes, and may scan [`PAGE_ITEMS_MAX`] rows together.
+    pub limits: PageLimits,
+}
+
+/// One replica's reply to a [`PageRequest`].
+pub struct PageReply<'a> {
+    pub pages: Pages<'a>,
+    /// The sum of the state hashes of the tombstones that were read and left out. `None` if the queries exceed the limits.
+    pub omitted: Option<u64>,
+}
+
+/// A page for each query, as far as the limits allow.
+pub enum Pages<'a> {
+    /// States or outlines, and the clock that they were stripped by.
+    States(Context, Vec<SourcePage<'a>>),
+    Hashes(Vec<HashPage>),
+    /// The first item has this many bytes, which exceeds the request's limit.
+    TooLarge(usize),
+}
+
+impl PageReply<'_> {
+    pub(super) fn into_owned(self) -> PageReply<'static> {
+        let owned = |key: Cow<'_, str>| Cow::Owned(key.into_owned());
+        let owned_page = |page: SourcePage<'_>| {
+            let items = page.items.into_iter().map(|(key, item)| (owned(key), item.into_owned()));
+            SourcePage { items: items.collect(), upto: page.upto.map(owned) }
+        };
+        let pages = match self.pages {
+            Pages::States(clock, pages) => Pages::States(clock, pages.into_iter().map(owned_page).collect()),
+            Pages::Hashes(pages) => Pages::Hashes(pages),
+            Pages::TooLarge(bytes) => Pages::TooLarge(bytes),
+        };
+        PageReply { pages, omitted: self.omitted }
+    }
+}
+
+/// `None` if this replica failed, so that a quorum read uses the others.
+pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
+    let log = |error: &StoreError| {
+        // After a start, this is expected.
+        let awaits_row_check = matches!(error, StoreError::Unreadable(failure) if matches!(failure.cause(), FailureCause::RowsNotVerified));
+        if !awaits_row_check {
+            log::error!("reading from other replicas instead: {error}");
+        }
+    };
+    reply.inspect_err(log).ok()
+}
+
+/// Brings an item into memory.
+pub(super) fn fetch_item(shards: &Shards, key: &ItemKey) -> Fetch {
+    shards.fetch(|| key.clone(), |key, snapshot| _ = snapshot.stored_item(key))
+}
+
+/// Brings into memory what [`read_items`] reads for each of `readers`, until the budget is spent.
+pub fn fetch_items(
+    shards: &Shards,
+    partition: PartitionHash,
+    readers: &[ItemsReader],
+    budget: &PageBudget,
+) -> Fetch {
+    let request = || (partition, readers.to_vec(), budget.clone());
+    shards.fetch(request, |(partition, readers, budget), snapshot| {
+        let mut budget = budget.clone();
+        for mut reader in readers.iter().cloned() {
+            if !budget.is_spent() {
+                let _ =
+                    read_items(snapshot, *partition, &mut reader, usize::MAX, &mut budget, &mut |_, _| ());
+            }
+        }
+    })
+}
+
+/// Brings into memory what [`scan_page`] reads for each of `queries`, until the budget is spent.
+fn fetch_pages(
+    shards: &Shards,
+    partition: PartitionHash,
+    queries: &[PageQuery<'_>],
+    budget: &PageBudget,
+) -> Fetch {
+    let owned = |query: &PageQuery<'_>| {
+        (query.selection.clone(), query.items_max, query.unseen, query.with_tombstones)
+    };
+    let request = || (partition, queries.iter().map(owned).collect::<Vec<_>>(), budget.clone());
+    shards.fetch(request, |(partition, queries, budget), snapshot| {
+        let mut budget = budget.clone();
+        for &(ref selection, items_max, unseen, with_tombstones) in queries {
+            let query = PageQuery { selection, items_max, unseen, with_tombstones };
+            if !budget.is_spent()
+                && let Ok(page) = items_page(snapshot, *partition, query, &mut budget)
+            {
+                page.items.iter().for_each(|(key, item)| budget.take_item(key, item));
+            }
+        }
+    })
+}
+
+/// The state hash of an item; `None` if it has no row.
+pub async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
+    fetch_item(shards, key).done().await?;
+    let shard = key.partition.shard();
+    let hash = shards.rows(key.partition)?.item(key)?.map(|item| item.state_hash());
+    Ok(Vote::of(shards, shard, hash))
+}
+
+/// Passes an item's stripped state and the shard clock to `take`, as `item_within` returns the state.
+pub async fn item_state<T>(
+    shards: &Shards,
+    key: &ItemKey,
+    bytes_max: usize,
+    take: impl FnOnce(Vote<(Result<Item<'_>, usize>, Context)>) -> T,
+) -> Result<T, StoreError> {
+    fetch_item(shards, key).done().await?;
+    let shard = key.partition.shard();
+    let View { snapshot, clock, .. } = shards.view(shard, SegmentSet::of([key.partition]))?;
+    let item = item_within(&snapshot, key, bytes_max)?;
+    Ok(take(Vote::of(shards, shard, (item, clock))))
+}
+
+/// The item, which is empty if it has no row; or its size, if its values have more than `bytes_max` bytes.
+pub(super) fn item_within<'s>(
+    snapshot: &'s impl Snapshot,
+    key: &ItemKey,
+    bytes_max: usize,
+) -> Result<Result<Item<'s>, usize>, StoreError> {
+    let item = snapshot.item(key)?.unwrap_or_default();
+    let bytes = weight("", &item);
+    Ok(if bytes > bytes_max { Err(bytes) } else { Ok(item) })
+}
+
+/// Passes the pages of one snapshot to `take`. States borrow from the snapshot.
+pub async fn pages<T>(
+    shards: &Shards,
+    request: PageRequest<'_>,
+    form: PageForm,
+    take: impl FnOnce(Vote<PageReply<'_>>) -> T,
+) -> Result<T, StoreError> {
+    let PageRequest { partition, queries, limits } = request;
+    // A query limits the items that are listed. Omitted tombstones count only against a full page.
+    let mut budget = PageBudget::new(PageLimits { items_max: PAGE_ITEMS_MAX, ..limits });
+    fetch_pages(shards, partition, queries, &budget).done().await?;
+    let View { snapshot, clock, .. } = shards.view(partition.shard(), SegmentSet::of([partition]))?;
+    let mut pages = Vec::new();
+    let mut omitted = 0_u64;
+    for query in queries {
+        let mut on_omitted = |item: &Item<'_>| omitted = omitted.wrapping_add(item.state_hash());
+        let page = scan_page(&snapshot, partition, *query, &mut budget, &mut on_omitted)?;
+        page.items.iter().for_each(|(key, item)| budget.take_item(key, item));
+        pages.push(page);
+        if budget.is_spent() {
+            break;
+        }
+    }
+    let omitted = (!budget.is_spent()).then_some(omitted);
+    let pages = match form {
+        PageForm::StatesIfAllFit if omitted.is_none() => Pages::States(clock, Vec::new()),
+        PageForm::States | PageForm::StatesIfAllFit => {
+            // A larger item spends the budget, so only the last page can have one.
+            match pages.pop().map(|last| last.within(limits.item_bytes_max)) {
+                Some(Err(bytes)) if pages.is_empty() => Pages::TooLarge(bytes),
+                last => {
+                    pages.extend(last.and_then(Result::ok));
+                    Pages::States(clock, pages)
+                }
+            }
+        }
+        PageForm::Hashes => Pages::Hashes(pages.iter().map(HashPage::of).collect()),
+        PageForm::Outlines => {
+            pages.iter_mut().flat_map(|page| &mut page.items).for_each(|(_, item)| *item = outline(item));
+            Pages::States(clock, pages)
+        }
+    };
+    Ok(take(Vote::of(shards, partition.shard(), PageReply { pages, omitted })))
+}
+
+/// The state hashes of the first of `keys`, as far as one page goes. An item without a row has the hash zero.
+pub async fn key_hashes(shards: &Shards, partition: PartitionHash, keys: &[SortKey]) -> Vec<u64> {
+    let selection = Selection::Keys(keys.to_vec());
+    let queries = &[PageQuery::new(&selection, PAGE_ITEMS_MAX, true)];
+    let request = PageRequest { partition, queries, limits: PageLimits::default() };
+    let first = |vote: Vote<PageReply<'_>>| match vote.reply.pages {
+        Pages::Hashes(mut pages) => pages.pop(),
+        Pages::States(..) | Pages::TooLarge(_) => None,
+    };
+    // The reader asks for the items whose hashes are missing, and gets the error then.
+    let page = pages(shards, request, PageForm::Hashes, first).await.ok().flatten();
+    page.map_or(Vec::new(), |page| page.hashes_of(keys))
+}
+
+/// The keys of a page that changed since the pairs `seen` of a seen marker; without pairs, all keys.
+pub async fn changed_keys(
+    shards: &Shards,
+    partition: PartitionHash,
+    selection: &Selection,
+    seen: Vec<(WriterId, u64)>,
+) -> Result<ChangedKeys, ReadError> {
+    let limits = PageLimits::default();
+    let mut unseen = None;
+    if !seen.is_empty() {
+        let range = match selection {
+            Selection::Range(range) => range.clone(),
+            Selection::Keys(_) => KeyRange::all(),
+        };
+        unseen = shards.changes(partition, range, SeenMarker { seen }).await?.unseen;
+    }
+    // Scan the rows instead of using the shard's list of recent commits: there may be newer commits by now.
+    let query = PageQuery { selection, items_max: limits.items_max, unseen, with_tombstones: true };
+    let mut budget = PageBudget::new(limits);
+    fetch_pages(shards, partition, &[query], &budget).done().await?;
+    let snapshot = shards.rows(partition)?;
+    let page = items_page(&snapshot, partition, query, &mut budget)?;
+    let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
+    Ok(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
+}
+
+/// At most `rows_max` partitions of a bucket that have entries.
+pub async fn partitions(
+    shards: &Shards,
+    bucket: BucketId,
+    range: &KeyRange,
+    rows_max: usize,
+) -> Result<PartitionsPage, StoreError> {
+    let voteless = ShardIndex::all().filter(|shard| !shards.may_read(*shard)).collect();
+    let mut page = PartitionsPage { voteless, upto: None, rows: Vec::new() };
+    let mut reader = LocalIndexReader::new(range, Some(rows_max as u64));
+    loop {
+        match reader.proceed() {
+            LocalIndexStep::Ask(range) => {
+                reader.page(fetch_index_page(shards, bucket, &range, rows_max).await?);
+            }
+            LocalIndexStep::Emit(key, state) => {
+                page.rows.push(CountedPartition { key, counters: state.counters, digest: state.digest });
+            }
+            LocalIndexStep::End(next) => {
+                page.upto = next.and_then(|_| page.rows.last().map(|row| row.key.clone()));
+                return Ok(page);
+            }
+        }
+    }
+}
+
+/// At most `rows_max` partitions of a bucket, from a new snapshot.
+pub(super) async fn fetch_index_page(
+    shards: &Shards,
+    bucket: BucketId,
+    range: &KeyRange,
+    rows_max: usize,
+) -> Result<IndexPage, StoreError> {
+    let store = shards.store();
+    let now = shards.time().now().hides_upto;
+    let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange, due_rows_max| {
+        let budget = &mut PageBudget::new(PageLimits::default());
+        index_page(snapshot, bucket, range, rows_max, budget)?.expire(snapshot, bucket, now, due_rows_max)
+    };
+    let rehearsal = || {
+        let range = range.clone();
+        move |snapshot: &StoreSnapshot<'_>| _ = read(snapshot, &range, EXPIRY_INDEX_ROWS_MAX)
+    };
+    shards.readers().fetch(store, rehearsal).done().await?;
+    let page = read(&store.snapshot()?, range, EXPIRY_INDEX_ROWS_MAX)?;
+    if let Some(page) = page {
+        return Ok(page);
+    }
+    // The counters and the backlog must come from one snapshot, so this read cannot be cut into slices.
+    let store = Arc::clone(store);
+    let range = range.clone();
+    let whole = move || read(&store.snapshot()?, &range, usize::MAX);
+    Ok(Box::pin(shards.readers().run_long(whole)).await??.expect("no store has that many rows"))
+}
+
+/// Advances a reader over one snapshot, until the budget is spent, the selection ends, or the next item exceeds
+/// `item_bytes_max`.
+///
+/// # Errors
+/// [`ReadError::TooLarge`] if that item is the first, or [`ReadError::Store`].
+pub fn read_items<'s>(
+    snapshot: &'s impl Snapshot,
+    partition: PartitionHash,
+    reader: &mut ItemsReader,
+    item_bytes_max: usize,
+    budget: &mut PageBudget,
+    emit: &mut dyn FnMut(&str, &Item<'_>),
+) -> Result<ReadProgress, ReadError> {
+    let emitted = reader.emitted();
+    while let Some(query) = reader.query(budget) {
+        let page = match items_page(snapshot, partition, query, budget)?.within(item_bytes_max) {
+            Ok(page) => page,
+            Err(_) if reader.emitted() > emitted => return Ok(ReadProgress::More),
+            Err(bytes) => return Err(ReadError::TooLarge(bytes)),
+        };
+        let progress = reader.step(page, budget, emit);
+        if progress != ReadProgress::More || budget.is_spent() {
+            return Ok(progress);
+        }
+    }
+    Ok(ReadProgress::End)
+}
+
+/// Reads a page of items. It borrows from the snapshot, so no value is copied. Skipped items are charged to the budget here;
+/// the reader charges the returned ones.
+///
+/// # Errors
+/// [`StoreError`] if the snapshot cannot be read.
+pub fn items_page<'s>(
+    snapshot: &'s impl Snapshot,
+    partition: PartitionHash,
+    query: PageQuery<'_>,
+    budget: &mut PageBudget,
+) -> Result<SourcePage<'s>, StoreError> {
+    scan_page(snapshot, partition, query, budget, &mut |_| ())
+}
+
+/// Like [`items_page`], and passes the items that it reads and skips to `on_omitted`.
+fn scan_page<'s>(
+    snapshot: &'s impl Snapshot,
+    partition: PartitionHash,
+    query: PageQuery<'_>,
+    budget: &mut PageBudget,
+    on_omitted: &mut dyn FnMut(&Item<'_>),
+) -> Result<SourcePage<'s>, StoreError> {
+    let mut page = SourcePage { items: Vec::new(), upto: None };
+    let mut left = budget.clone();
+    let mut visit = |items: &mut Vec<ItemEntry<'s>>, key: Cow<'s, str>, stored: StoredItem<'s>| {
+        left.take_item(&key, &stored.item);
+        let is_unseen = |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
+        if query.unseen.is_none_or(is_unseen) && (query.with_tombstones || !stored.item.is_tombstone()) {
+            items.push((key, stored.item));
+        } else {
+            budget.take_item(&key, &stored.item);
+            on_omitted(&stored.item);
+        }
+        left.is_spent()
+    };
+    match query.selection {
+        Selection::Range(range) => {
+            let mut damaged = None;
+            let mut visit_row = |sort_key: &'s str, row: ScannedItem<'s>| {
+                let stored = match row {
+                    Ok(stored) => stored,
+                    Err(error) => {
+                        damaged = Some(error);
+                        return ControlFlow::Break(());
+                    }
+                };
+                let is_spent = visit(&mut page.items, Cow::Borrowed(sort_key), stored);
+                if is_spent || page.items.len() >= query.items_max {
+                    page.upto = Some(Cow::Borrowed(sort_key));
+                    return ControlFlow::Break(());
+                }
+                ControlFlow::Continue(())
+            };
+            if query.with_tombstones {
+                snapshot.scan_items(partition, range, &mut visit_row)?;
+            } else {
+                snapshot.scan_items_skipping_runs(partition, range, &mut visit_row)?;
+            }
+            if let Some(error) = damaged {
+                return Err(error);
+            }
+        }
+        Selection::Keys(keys) => {
+            let mut is_spent = false;
+            for (at, sort_key) in keys.iter().enumerate() {
+                if at > 0 && (is_spent || at >= query.items_max) {
+                    page.upto = Some(Cow::Owned(keys[at - 1].as_str().to_owned()));
+                    break;
+                }
+                let key = ItemKey { partition, sort_key: sort_key.clone() };
+                if let Some(stored) = snapshot.stored_item(&key)? {
+                    is_spent = visit(&mut page.items, Cow::Owned(sort_key.as_str().to_owned()), stored);
+                }
+            }
+        }
+    }
+    Ok(page)
+}
+
+/// Reads at most `rows_max` partitions, within the budget.
+///
+/// # Errors
+/// [`StoreError`] if the snapshot cannot be read.
+pub fn index_page(
+    snapshot: &impl Snapshot,
+    bucket: BucketId,
+    range: &KeyRange,
+    rows_max: usize,
+    budget: &mut PageBudget,
+) -> Result<IndexPage, StoreError> {
+    let mut page = IndexPage::default();
+    snapshot.scan_partitions(bucket, range, &mut |key, state| {
+        budget.take(key.len());
+        page.rows.push((key.to_owned(), state));
+        if page.rows.len() >= rows_max || budget.is_spent() {
+            page.upto = Some(key.to_owned());
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(page)
+}

@@ -1,0 +1,695 @@
+//! The requests that nodes send to the replicas of a shard, and their answers.
+//!
+//! ```text
+//! body    = postcard(Message)               the subsystem's byte precedes it
+//! answer  = postcard(the answer's struct)   which one follows from the question
+//!
+//! writer   varint          partition  hash[16]         key    len ‖ UTF-8
+//! clock   [(writer id, time varint)], ascending by writer id, once for each message
+//! item    len ‖ Item::encode, stripped by that clock: fill it before it is merged
+//! ```
+//!
+//! The order of variants is part of the wire format: only append. Decoded messages are checked against the same limits
+//! as client requests.
+
+mod answer;
+#[cfg(test)]
+mod tests;
+pub mod transaction;
+
+pub use answer::{
+    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow, PartitionsAnswer,
+    StateAnswer, SubscribeAnswer, WireClock, WireItem, WireSince, WireState,
+};
+
+use self::transaction::{
+    Idempotency, ItemOperation, OutcomePool, TakeKind, TakeQuery, Transaction, TransactionBody,
+};
+use crate::page::Selection;
+use crate::page::items::PageQuery;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::ops::Bound;
+use troupe_base::ids::{
+    BucketId, ItemKey, NodeId, Partition, PartitionHash, PartitionKey, ShardIndex, SortKey, WriterId,
+};
+use troupe_base::limits::{
+    CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
+    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT, SORT_KEY_BYTES_MAX, TOKEN_WRITERS_MAX,
+};
+use troupe_causality::{Context, Value};
+use troupe_control::layout::ShardSet;
+use troupe_shard::{
+    ItemWrite, LogPosition, Quota, Receipt, Register, RegisterReply, RegisterRequest, Watched, WriteError,
+};
+use troupe_store::range::KeyRange;
+use troupe_store::totals::Growth;
+
+/// A request about replicated data.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Message<'a> {
+    /// Coordinate these writes of one shard in one transaction: answered by a [`WriteAnswer`].
+    Coordinate {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        /// The writes, in the client's order.
+        #[serde(borrow)]
+        writes: Vec<WireWrite<'a>>,
+        /// Whether the answer is to carry receipts.
+        wants_receipts: bool,
+        /// The quota of the client's key and prefix.
+        quota: Option<Quota>,
+    },
+    /// Checks whether these writes would be refused now. Answered by a [`WriteAnswer`].
+    Check {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        /// The writes, in the client's order.
+        #[serde(borrow)]
+        writes: Vec<WireWrite<'a>>,
+        /// The quota of the client's key and prefix.
+        quota: Option<Quota>,
+    },
+    /// Requests an item's state hash. Answered by a [`DigestAnswer`].
+    ItemDigest { partition: [u8; 16], sort_key: &'a str },
+    /// Requests an item's state. Answered by a [`StateAnswer`].
+    ItemState {
+        partition: [u8; 16],
+        sort_key: &'a str,
+        /// The largest state that the sender accepts, in bytes of values.
+        bytes_max: u64,
+    },
+    /// A page for each of several queries of a partition, from one snapshot: answered by a [`PageAnswer`].
+    ItemsPage {
+        partition: [u8; 16],
+        /// At least one. They share the limits of one page, and are read in this order.
+        #[serde(borrow)]
+        queries: Vec<WireQuery<'a>>,
+        /// Bytes of keys and values at most. The item that exceeds it is the last one.
+        bytes_max: u32,
+        /// The largest item that the sender accepts as a state. The answer ends before a larger one.
+        item_bytes_max: u64,
+        form: PageForm,
+    },
+    /// Partitions of a bucket with their counters, up to some key: answered by a [`PartitionsAnswer`].
+    PartitionsPage {
+        bucket: BucketId,
+        /// Which partition keys.
+        #[serde(borrow)]
+        range: WireRange<'a>,
+        /// Partitions at most, at least one.
+        rows_max: u32,
+    },
+    /// Signal every commit from now on, until [`Message::Unsubscribe`] or the end of the link: answered by a
+    /// [`SubscribeAnswer`].
+    Subscribe {
+        /// Names the subscription: unique for the sender as long as it runs.
+        poll: u64,
+        /// The item or range.
+        #[serde(borrow)]
+        watched: WireWatched<'a>,
+    },
+    /// One-way: ends a subscription.
+    Unsubscribe {
+        /// Which subscription.
+        poll: u64,
+    },
+    /// One-way: a commit touched what the receiver subscribed to.
+    Signal {
+        /// Which subscription.
+        poll: u64,
+        /// The state hash of a watched item after the commit, if the sender may vote.
+        hash: Option<WireHash>,
+    },
+    /// What changed in a range since a seen marker: answered by a [`ChangesAnswer`].
+    Changes {
+        partition: [u8; 16],
+        /// Which sort keys.
+        #[serde(borrow)]
+        range: WireRange<'a>,
+        marker: Vec<(WriterId, u64)>,
+        #[serde(borrow)]
+        awaited: Option<AwaitedState<'a>>,
+    },
+    /// Requests a page of the keys whose rows changed since a seen marker. Answered by a [`ChangedKeysAnswer`].
+    ChangedKeys {
+        partition: [u8; 16],
+        #[serde(borrow)]
+        selection: WireSelection<'a>,
+        /// The marker's pairs. Without any, all keys count as changed.
+        marker: Vec<(WriterId, u64)>,
+    },
+    /// A leader's request to the register of a shard. Answered by a [`RegisterAnswer`].
+    Register {
+        /// The newest layout version that the leader knows.
+        version: u64,
+        shard: ShardIndex,
+        request: RegisterRequest,
+    },
+    /// Decide a transaction as the leader of its shard. Answered by a [`transaction::RequestOutcome`].
+    Transact {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        /// Names the request in [`Message::Withdraw`].
+        call: u64,
+        /// Whether a leader whose disk has stalled is to wait for it, because no other replica can lead.
+        waits_for_disk: bool,
+        /// The leader, if the sender has no link to it. The receiver then only passes the request on.
+        relay_to: Option<NodeId>,
+        #[serde(borrow)]
+        transaction: WireTransaction<'a>,
+    },
+    /// Requests a page of a bucket's change log. Answered by a [`troupe_shard::LogPage`].
+    ChangeLog {
+        /// The bucket, whose log the sender has subscribed to.
+        bucket: BucketId,
+        /// Where the page begins. Without a position, the answer names the end of the log.
+        from: Option<LogPosition>,
+        /// Only partitions whose keys begin with it.
+        prefix: &'a str,
+        /// Bytes of changes at most. The change that exceeds it is the last one.
+        bytes_max: u32,
+    },
+    /// Find out, as the shard's leader, what becomes of a proposal. Answered by an optional [`troupe_shard::Verdict`].
+    Settle {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        shard: ShardIndex,
+        /// A register in which the proposal is open.
+        register: Box<Register>,
+    },
+    /// One-way: the client of a request has gone, so nothing more is to be begun for it.
+    Withdraw {
+        /// The number of the request, unique for the sender as long as it runs.
+        call: u64,
+    },
+    /// Requests the totals of buckets. Answered by a `CollectedTotals`.
+    BucketTotals {
+        buckets: Vec<BucketId>,
+        /// The shards to count. Each shard is counted at one node only.
+        shards: Box<ShardSet>,
+    },
+    /// Begins or ends a hold of a bucket's batches. Answered by whether that succeeded, a `bool`.
+    HoldBatches {
+        bucket: BucketId,
+        /// Names the hold: a random number.
+        hold: u64,
+        /// Whether it begins.
+        is_held: bool,
+        /// The receiver, and the nodes that the sender cannot reach.
+        nodes: Vec<NodeId>,
+    },
+    /// Requests the totals of the first partitions of a range. Answered by a `RangeTotals`.
+    RangeTotals {
+        bucket: BucketId,
+        /// Which partition keys.
+        #[serde(borrow)]
+        range: WireRange<'a>,
+        /// The shards to count.
+        shards: Box<ShardSet>,
+        /// Partitions to read at most, at least one.
+        rows_max: u32,
+    },
+    /// Checks that the receiver can pass transactions on to a leader, or is that leader. The answer is empty.
+    Probe { leader: NodeId },
+    /// Requests the bytes of the outcomes that the receiver has recorded as a leader. Answered by a `u64`.
+    OutcomeBytes { pool: OutcomePool },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum PageForm {
+    /// Whole, stripped by the page's clock.
+    States,
+    /// Only the state hash.
+    Hashes,
+    /// Stripped by the page's clock, with an outline of each value in its place.
+    Outlines,
+    /// As [`PageForm::States`], but no page at all if the queries exceed the limits.
+    StatesIfAllFit,
+}
+
+/// What a subscription is about.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum WireWatched<'a> {
+    Item {
+        partition: [u8; 16],
+        sort_key: Cow<'a, str>,
+    },
+    Range {
+        partition: [u8; 16],
+        /// Which sort keys.
+        #[serde(borrow)]
+        range: WireRange<'a>,
+    },
+    /// The change log of a bucket.
+    Bucket {
+        bucket: BucketId,
+    },
+}
+
+impl WireWatched<'_> {
+    /// The wire form of `watched`.
+    pub fn of(watched: &Watched) -> WireWatched<'static> {
+        match watched {
+            Watched::Item(key) => WireWatched::Item {
+                partition: key.partition.0,
+                sort_key: Cow::Owned(key.sort_key.as_str().to_owned()),
+            },
+            Watched::Range(partition, range) => {
+                WireWatched::Range { partition: partition.0, range: WireRange::owned(range) }
+            }
+        }
+    }
+
+    /// Decodes it.
+    ///
+    /// # Errors
+    /// [`MessageError`] if a key or a bound is invalid, or if it names a bucket, which no single shard serves.
+    pub fn open(self) -> Result<Watched, MessageError> {
+        match self {
+            WireWatched::Item { partition, sort_key } => {
+                let sort_key = SortKey::new(&sort_key).map_err(|_| MessageError::Malformed)?;
+                Ok(Watched::Item(ItemKey { partition: PartitionHash(partition), sort_key }))
+            }
+            WireWatched::Range { partition, range } => {
+                Ok(Watched::Range(PartitionHash(partition), range.open()?))
+            }
+            WireWatched::Bucket { .. } => Err(MessageError::Malformed),
+        }
+    }
+}
+
+/// A message cannot be decoded, or exceeds a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum MessageError {
+    /// Not what any node of this wire version sends.
+    #[error("the message is malformed")]
+    Malformed,
+    /// More than one message may ask for or hold.
+    #[error("the message exceeds the bound of {0}")]
+    Bound(&'static str),
+}
+
+impl<'a> Message<'a> {
+    /// The bytes that are sent.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads what [`Message::encode`] wrote, and checks its bounds.
+    pub fn decode(body: &'a [u8]) -> Result<Message<'a>, MessageError> {
+        let message: Message<'a> = decode(body)?;
+        message.check()?;
+        Ok(message)
+    }
+
+    /// The partition whose rows the request reads from a snapshot, if any.
+    pub fn partition_of_rows(&self) -> Option<PartitionHash> {
+        match self {
+            Message::ItemDigest { partition, .. }
+            | Message::ItemState { partition, .. }
+            | Message::ItemsPage { partition, .. }
+            | Message::ChangedKeys { partition, .. } => Some(PartitionHash(*partition)),
+            Message::Register { .. }
+            | Message::Settle { .. }
+            | Message::Coordinate { .. }
+            | Message::Check { .. }
+            | Message::Transact { .. }
+            | Message::Probe { .. }
+            | Message::Withdraw { .. }
+            | Message::PartitionsPage { .. }
+            | Message::Subscribe { .. }
+            | Message::Unsubscribe { .. }
+            | Message::Signal { .. }
+            | Message::ChangeLog { .. }
+            | Message::BucketTotals { .. }
+            | Message::HoldBatches { .. }
+            | Message::RangeTotals { .. }
+            | Message::OutcomeBytes { .. }
+            | Message::Changes { .. } => None,
+        }
+    }
+
+    fn check(&self) -> Result<(), MessageError> {
+        let within = |is_within: bool, what| if is_within { Ok(()) } else { Err(MessageError::Bound(what)) };
+        let lookups = |selection: &WireSelection<'_>| match selection {
+            WireSelection::Range(_) => 1,
+            WireSelection::Keys(keys) => keys.len(),
+        };
+        match self {
+            Message::Coordinate { writes, .. } | Message::Check { writes, .. } => {
+                within((1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()), "writes")
+            }
+            Message::Register { shard, request, .. } => {
+                within(shard.index() < SHARD_COUNT && request.is_of(*shard), "one shard's items")
+            }
+            Message::Settle { shard, register, .. } => {
+                within(shard.index() < SHARD_COUNT && register.is_of(*shard), "one shard's items")
+            }
+            Message::ItemsPage { queries, bytes_max, .. } => {
+                within((1..=PAGE_ITEMS_MAX).contains(&queries.len()), "queries")?;
+                let is_page = |query: &WireQuery<'_>| (1..=PAGE_ITEMS_MAX as u32).contains(&query.items_max);
+                within(queries.iter().all(is_page), "items")?;
+                within(*bytes_max <= PAGE_BYTES_MAX as u32, "bytes")?;
+                let keys: usize = queries.iter().map(|query| lookups(&query.selection)).sum();
+                within(keys <= PAGE_ITEMS_MAX, "keys")
+            }
+            Message::ChangedKeys { selection, marker, .. } => {
+                within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker")?;
+                within(lookups(selection) <= PAGE_ITEMS_MAX, "keys")
+            }
+            Message::PartitionsPage { rows_max, .. } => {
+                within((1..=PAGE_ITEMS_MAX as u32).contains(rows_max), "partitions")
+            }
+            Message::RangeTotals { rows_max, .. } => {
+                within((1..=QUOTA_PAGE_ROWS as u32).contains(rows_max), "partitions")
+            }
+            Message::Changes { marker, .. } => within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker"),
+            Message::ChangeLog { bytes_max, .. } => {
+                within(*bytes_max <= CHANGE_PAGE_BYTES_MAX as u32, "bytes")
+            }
+            Message::ItemDigest { .. }
+            | Message::ItemState { .. }
+            | Message::Transact { .. }
+            | Message::Probe { .. }
+            | Message::Withdraw { .. }
+            | Message::Subscribe { .. }
+            | Message::Unsubscribe { .. }
+            | Message::BucketTotals { .. }
+            | Message::OutcomeBytes { .. }
+            | Message::HoldBatches { .. }
+            | Message::Signal { .. } => Ok(()),
+        }
+    }
+}
+
+pub fn encode(message: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(message).expect("sequences know their lengths, and a vector grows")
+}
+
+/// Reads one whole message.
+pub fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, MessageError> {
+    match postcard::take_from_bytes(body) {
+        Ok((message, [])) => Ok(message),
+        Ok(_) | Err(_) => Err(MessageError::Malformed),
+    }
+}
+
+// Ranges and lists of keys as they are sent.
+//
+// ```text
+// range      low bound ‖ high bound ‖ descending bool
+// bound      0 included | 1 excluded, each with len ‖ bytes | 2 unbounded
+// selection  0 range | 1 [key]
+// query      selection ‖ items varint ‖ with tombstones bool
+// ```
+
+/// A [`KeyRange`].
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct WireRange<'a> {
+    #[serde(borrow)]
+    low: WireBound<'a>,
+    #[serde(borrow)]
+    high: WireBound<'a>,
+    descending: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+enum WireBound<'a> {
+    Included(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>),
+    Excluded(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>),
+    Unbounded,
+}
+
+impl<'a> WireBound<'a> {
+    fn of(bound: &'a Bound<Vec<u8>>) -> WireBound<'a> {
+        match bound {
+            Bound::Included(key) => WireBound::Included(Cow::Borrowed(key)),
+            Bound::Excluded(key) => WireBound::Excluded(Cow::Borrowed(key)),
+            Bound::Unbounded => WireBound::Unbounded,
+        }
+    }
+
+    fn open(self) -> Result<Bound<Vec<u8>>, MessageError> {
+        // The end of a prefix is never longer than the prefix.
+        let key = |key: Cow<'a, [u8]>| match key.len() {
+            ..=SORT_KEY_BYTES_MAX => Ok(key.into_owned()),
+            _ => Err(MessageError::Bound("bytes of a key")),
+        };
+        Ok(match self {
+            WireBound::Included(bytes) => Bound::Included(key(bytes)?),
+            WireBound::Excluded(bytes) => Bound::Excluded(key(bytes)?),
+            WireBound::Unbounded => Bound::Unbounded,
+        })
+    }
+}
+
+impl<'a> WireRange<'a> {
+    /// The range, borrowed.
+    pub fn of(range: &'a KeyRange) -> WireRange<'a> {
+        WireRange {
+            low: WireBound::of(&range.low),
+            high: WireBound::of(&range.high),
+            descending: range.descending,
+        }
+    }
+
+    /// The range, copied.
+    pub fn owned(range: &KeyRange) -> WireRange<'static> {
+        let bound = |bound: &Bound<Vec<u8>>| match bound {
+            Bound::Included(key) => WireBound::Included(Cow::Owned(key.clone())),
+            Bound::Excluded(key) => WireBound::Excluded(Cow::Owned(key.clone())),
+            Bound::Unbounded => WireBound::Unbounded,
+        };
+        WireRange { low: bound(&range.low), high: bound(&range.high), descending: range.descending }
+    }
+
+    /// The range that was sent.
+    ///
+    /// # Errors
+    /// [`MessageError::Bound`] if a bound is longer than any key.
+    pub fn open(self) -> Result<KeyRange, MessageError> {
+        Ok(KeyRange { low: self.low.open()?, high: self.high.open()?, descending: self.descending })
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum WireSelection<'a> {
+    /// Every key of a range.
+    Range(#[serde(borrow)] WireRange<'a>),
+    /// These keys, in the order in which they are read.
+    Keys(#[serde(borrow)] Vec<Cow<'a, str>>),
+}
+
+impl<'a> WireSelection<'a> {
+    /// The selection, borrowed.
+    pub fn of(selection: &'a Selection) -> WireSelection<'a> {
+        match selection {
+            Selection::Range(range) => WireSelection::Range(WireRange::of(range)),
+            Selection::Keys(keys) => {
+                WireSelection::Keys(keys.iter().map(|key| Cow::Borrowed(key.as_str())).collect())
+            }
+        }
+    }
+
+    /// The selection that was sent.
+    ///
+    /// # Errors
+    /// [`MessageError`] if a key or a bound is invalid, or the keys are not sorted.
+    pub fn open(self) -> Result<Selection, MessageError> {
+        match self {
+            WireSelection::Range(range) => Ok(Selection::Range(range.open()?)),
+            WireSelection::Keys(keys) => {
+                let keys = keys.iter().map(|key| SortKey::new(key).map_err(|_| MessageError::Malformed));
+                let keys = keys.collect::<Result<Vec<_>, _>>()?;
+                let is_ordered = keys.is_sorted_by(|a, b| a < b) || keys.is_sorted_by(|a, b| a > b);
+                if is_ordered { Ok(Selection::Keys(keys)) } else { Err(MessageError::Malformed) }
+            }
+        }
+    }
+}
+
+/// A [`PageQuery`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WireQuery<'a> {
+    #[serde(borrow)]
+    pub selection: WireSelection<'a>,
+    /// Items at most, at least one.
+    pub items_max: u32,
+    /// Whether to include items without a value.
+    pub with_tombstones: bool,
+}
+
+impl<'a> WireQuery<'a> {
+    /// The query, borrowed.
+    pub fn of(query: &PageQuery<'a>) -> WireQuery<'a> {
+        WireQuery {
+            selection: WireSelection::of(query.selection),
+            items_max: u32::try_from(query.items_max).unwrap_or(u32::MAX),
+            with_tombstones: query.with_tombstones,
+        }
+    }
+}
+
+// A transaction on its way to the shard's leader.
+//
+// ```text
+// transaction  bucket[32] ‖ partition key ‖ (0 | 1 ‖ time ‖ hash[16] ‖ fingerprint[8] ‖ owner[4]) ‖ body ‖ answer_bytes_max ‖ quota
+// body         0 ‖ [operation] | 1 ‖ (0 ‖ range | 1 ‖ lease_ms) ‖ items_max ‖ will_wait
+// ```
+
+/// The wire form of a [`Transaction`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WireTransaction<'a> {
+    bucket: BucketId,
+    partition_key: &'a str,
+    once: Option<Idempotency>,
+    #[serde(borrow)]
+    body: WireBody<'a>,
+    answer_bytes_max: usize,
+    quota: Option<Quota>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum WireBody<'a> {
+    Operations(Cow<'a, [ItemOperation]>),
+    Take {
+        #[serde(borrow)]
+        kind: WireTakeKind<'a>,
+        items_max: usize,
+        will_wait: bool,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum WireTakeKind<'a> {
+    Delete(#[serde(borrow)] WireRange<'a>),
+    Lease(u64),
+}
+
+impl<'a> WireTransaction<'a> {
+    /// Borrows a transaction for sending.
+    pub fn of(transaction: &'a Transaction) -> WireTransaction<'a> {
+        let &Transaction { ref partition, once, ref body, answer_bytes_max, quota } = transaction;
+        let body = match body {
+            TransactionBody::Operations(operations) => WireBody::Operations(Cow::Borrowed(operations)),
+            &TransactionBody::Take(TakeQuery { ref kind, items_max, will_wait }) => {
+                let kind = match kind {
+                    TakeKind::Delete(range) => WireTakeKind::Delete(WireRange::of(range)),
+                    TakeKind::Lease { lease_ms } => WireTakeKind::Lease(*lease_ms),
+                };
+                WireBody::Take { kind, items_max, will_wait }
+            }
+        };
+        let bucket = partition.bucket;
+        let partition_key = partition.key.as_str();
+        WireTransaction { bucket, partition_key, once, body, answer_bytes_max, quota }
+    }
+
+    /// Validates the transaction.
+    pub fn open(self) -> Result<Transaction, MessageError> {
+        let WireTransaction { bucket, partition_key, once, body, answer_bytes_max, quota } = self;
+        let (items, body) = match body {
+            WireBody::Operations(all) => (all.len(), TransactionBody::Operations(all.into_owned())),
+            WireBody::Take { kind, items_max, will_wait } => {
+                let kind = match kind {
+                    WireTakeKind::Delete(range) => TakeKind::Delete(range.open()?),
+                    WireTakeKind::Lease(lease_ms) => TakeKind::Lease { lease_ms },
+                };
+                (items_max, TransactionBody::Take(TakeQuery { kind, items_max, will_wait }))
+            }
+        };
+        if !(1..=CONDITIONAL_ITEMS_MAX).contains(&items) {
+            return Err(MessageError::Bound("items of a transaction"));
+        }
+        let key = PartitionKey::new(partition_key).map_err(|_| MessageError::Malformed)?;
+        Ok(Transaction { partition: Partition::new(bucket, key), once, body, answer_bytes_max, quota })
+    }
+}
+
+// A client's write on its way to the replica that coordinates it.
+//
+// ```text
+// write   bucket[32] ‖ partition key ‖ sort key ‖ context [(writer, time)] ‖ 0 | 1 len bytes
+// answer  0 ‖ items ‖ bytes ‖ receipts [(context, etag[8])] | 1 ‖ WriteError
+// ```
+
+/// The wire form of an [`ItemWrite`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WireWrite<'a> {
+    bucket: BucketId,
+    partition_key: Cow<'a, str>,
+    sort_key: Cow<'a, str>,
+    context: Vec<(WriterId, u64)>,
+    #[serde(borrow)]
+    value: Value<'a>,
+}
+
+impl<'a> WireWrite<'a> {
+    /// Borrows a write for sending.
+    pub fn of(write: &'a ItemWrite) -> WireWrite<'a> {
+        WireWrite {
+            bucket: write.partition.bucket,
+            partition_key: Cow::Borrowed(write.partition.key.as_str()),
+            sort_key: Cow::Borrowed(write.sort_key.as_str()),
+            context: write.context.pairs().to_vec(),
+            value: write.value.borrowed(),
+        }
+    }
+
+    fn open(self) -> Result<ItemWrite, MessageError> {
+        if self.context.len() > TOKEN_WRITERS_MAX {
+            return Err(MessageError::Bound("writers of a token"));
+        }
+        let key = PartitionKey::new(&self.partition_key).map_err(|_| MessageError::Malformed)?;
+        Ok(ItemWrite {
+            partition: Partition::new(self.bucket, key),
+            sort_key: SortKey::new(&self.sort_key).map_err(|_| MessageError::Malformed)?,
+            context: Context::from_ascending(self.context).ok_or(MessageError::Malformed)?,
+            value: self.value.into_owned(),
+        })
+    }
+
+    /// Validates the writes of one message, and returns them with their shard.
+    ///
+    /// # Errors
+    /// [`MessageError`] if there are no writes, one is invalid, or they belong to several shards.
+    pub fn open_all(writes: Vec<WireWrite<'a>>) -> Result<(ShardIndex, Vec<ItemWrite>), MessageError> {
+        let writes = writes.into_iter().map(WireWrite::open).collect::<Result<Vec<_>, _>>()?;
+        let shard = writes.first().ok_or(MessageError::Malformed)?.partition.shard();
+        let is_one_shard = writes.iter().all(|write| write.partition.shard() == shard);
+        if is_one_shard { Ok((shard, writes)) } else { Err(MessageError::Malformed) }
+    }
+}
+
+/// A state that the asking node has committed, and that is probably on its way to the replica's disk. A replica at which
+/// the item has not changed waits for that commit before it reports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AwaitedState<'a> {
+    pub sort_key: &'a str,
+    pub hash: WireHash,
+    /// The longest wait, in milliseconds.
+    pub wait_ms: u16,
+}
+
+/// 64 bits of a hash: a varint would only be longer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct WireHash(#[serde(with = "postcard::fixint::le")] pub u64);
+
+/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry run it means that
+/// they would be accepted.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WriteAnswer(pub Result<Written, WriteError>);
+
+/// A replica's answer to the leader of a conditional write.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RegisterAnswer(pub Result<RegisterReply, WriteError>);
+
+/// What a coordinator reports about writes that it has not refused.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Written {
+    /// How much of the bucket's quota they need. Zero unless it was a dry run.
+    pub growth: Growth,
+    /// One for each write, in their order, if they were asked for.
+    pub receipts: Vec<Receipt>,
+}

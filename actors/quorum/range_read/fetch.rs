@@ -1,0 +1,269 @@
+//! Fetches the pages of one request from several replicas, and merges them with [`crate::page::merge`].
+
+use crate::local_replica::{self, PageReply, PageRequest, Pages, Vote};
+use crate::message::{Message, PageAnswer, PageForm, PageRows, WireHash, WireItem, WireQuery};
+use crate::page::Selection;
+use crate::page::items::{PageQuery, SourcePage};
+use crate::page::merge::{
+    HashPage, MergedPage, PageDifferences, ReplicaPage, differences, merge_differences, merge_fetched,
+    merge_whole,
+};
+use crate::router::Router;
+use futures_util::future::join_all;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::iter::{once, repeat};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_base::mutation::{Mutation, is_on};
+
+/// Why replicas returned no merged page.
+pub enum PageFailure {
+    /// This replica did not answer, or may not vote.
+    Replica(NodeId),
+    /// See [`Pages::TooLarge`].
+    TooLarge(usize),
+}
+
+/// One replica's state hashes, by sort key.
+pub type Hashes = BTreeMap<String, u64>;
+
+/// The result of a [`PageRequest`] at several replicas.
+pub struct MergedPages {
+    /// A page for each query, as far as the limits allow, and at least one.
+    pub pages: Vec<MergedPage<'static>>,
+    /// What each replica holds of them. Empty if they agree, unless the caller wants the hashes.
+    pub hashes: Vec<(NodeId, Hashes)>,
+    /// Whether the queries fit into the limits. The pages then come from one snapshot of each replica.
+    pub(crate) do_all_fit: bool,
+}
+
+/// Merges the pages of all `nodes`. The first one sends states, and the others send hashes. If they differ, all send their
+/// pages again as states, with tombstones. Only if those exceed the limits are the items that differ fetched alone, from a
+/// later snapshot than the rest.
+pub async fn merged_pages(
+    router: &Router,
+    nodes: &[NodeId],
+    request: PageRequest<'_>,
+    wants_hashes: bool,
+) -> Result<MergedPages, PageFailure> {
+    let forms = once(PageForm::States).chain(repeat(PageForm::Hashes));
+    let replies = ask_all(router, nodes, forms, request).await?;
+    let do_all_fit = replies.iter().all(|reply| reply.omitted.is_some());
+    let do_omitted_differ = replies.iter().any(|reply| reply.omitted != replies[0].omitted)
+        && !is_on(Mutation::OmittedTombstonesNotCompared);
+    let compared = compare(nodes, request.queries, replies)?;
+    let do_listed_differ = compared.iter().any(|page| !page.differences.keys.is_empty());
+    if do_all_fit
+        && (do_listed_differ || do_omitted_differ)
+        && !is_on(Mutation::DifferencesFetchedFromALaterSnapshot)
+        && let Some(merged) = read_again(router, nodes, request, &compared).await?
+    {
+        return Ok(merged);
+    }
+    let mut hashes = vec![Hashes::new(); if wants_hashes || do_listed_differ { nodes.len() } else { 0 }];
+    let mut pages = Vec::new();
+    for (page, query) in compared.into_iter().zip(request.queries) {
+        // Each page with differences costs a request and as much memory again, so only the first one is completed.
+        if !pages.is_empty() && !page.differences.keys.is_empty() {
+            break;
+        }
+        pages.push(fetch_differences(router, nodes, request, query, page, &mut hashes).await?);
+    }
+    let hashes = nodes.iter().copied().zip(hashes).collect();
+    Ok(MergedPages { pages, hashes, do_all_fit: do_all_fit && !do_listed_differ && !do_omitted_differ })
+}
+
+/// The first replica's page for one query, beside the hashes of the others.
+struct ComparedPage {
+    states: ReplicaPage<'static>,
+    others: Vec<HashPage>,
+    differences: PageDifferences,
+}
+
+/// Compares the pages of those queries that every replica has answered.
+fn compare(
+    nodes: &[NodeId],
+    queries: &[PageQuery<'_>],
+    replies: Vec<PageReply<'static>>,
+) -> Result<Vec<ComparedPage>, PageFailure> {
+    let mut replies = nodes.iter().copied().zip(replies);
+    let (first, reply) = replies.next().ok_or(PageFailure::Replica(nodes[0]))?;
+    let states = states_of(first, reply)?;
+    let others = replies.map(|(node, reply)| match reply.pages {
+        Pages::Hashes(pages) if !pages.is_empty() => Ok(pages.into_iter()),
+        Pages::Hashes(_) | Pages::States(..) | Pages::TooLarge(_) => Err(PageFailure::Replica(node)),
+    });
+    let mut others = others.collect::<Result<Vec<_>, _>>()?;
+    let compared = states.into_iter().zip(queries).map_while(|(states, query)| {
+        let others: Vec<HashPage> = others.iter_mut().map(Iterator::next).collect::<Option<_>>()?;
+        let differences = differences(&states.page, &others, query.selection.is_descending());
+        Some(ComparedPage { states, others, differences })
+    });
+    let compared: Vec<ComparedPage> = compared.collect();
+    if compared.is_empty() { Err(PageFailure::Replica(first)) } else { Ok(compared) }
+}
+
+/// Reads the compared keys again, as states with tombstones. `None` if they exceed the limits at some replica.
+async fn read_again(
+    router: &Router,
+    nodes: &[NodeId],
+    request: PageRequest<'_>,
+    compared: &[ComparedPage],
+) -> Result<Option<MergedPages>, PageFailure> {
+    let ends = compared.iter().map(|page| page.differences.upto.as_deref());
+    let selections: Vec<Selection> =
+        request.queries.iter().zip(ends.clone()).map(|(query, end)| query.selection.upto(end)).collect();
+    let queries: Vec<_> = selections.iter().map(|keys| PageQuery::new(keys, PAGE_ITEMS_MAX, true)).collect();
+    let request = PageRequest { queries: &queries, ..request };
+    let replies = ask_all(router, nodes, repeat(PageForm::StatesIfAllFit), request).await?;
+    let mut replicas = Vec::new();
+    let mut hashes = Vec::new();
+    for (node, reply) in nodes.iter().zip(replies) {
+        let pages = states_of(*node, reply)?;
+        hashes.push((*node, pages.iter().flat_map(ReplicaPage::hashes).collect()));
+        replicas.push(pages.into_iter());
+    }
+    let merge = |(selection, end): (&Selection, Option<&str>)| {
+        let mut pages: Vec<_> = replicas.iter_mut().map(Iterator::next).collect::<Option<_>>()?;
+        let mut merged = merge_whole(pages.remove(0), pages, selection.is_descending());
+        merged.page.upto = merged.page.upto.or(end.map(|end| Cow::Owned(end.to_owned())));
+        Some(merged)
+    };
+    let pages: Option<Vec<_>> = selections.iter().zip(ends).map(merge).collect();
+    Ok(pages.map(|pages| MergedPages { pages, hashes, do_all_fit: true }))
+}
+
+/// Completes one page with the states of the keys that differ, and adds what each replica holds to `hashes`, unless that
+/// is empty. Without tombstones, the first replica too is asked for those states.
+async fn fetch_differences(
+    router: &Router,
+    nodes: &[NodeId],
+    request: PageRequest<'_>,
+    query: &PageQuery<'_>,
+    ComparedPage { states, others, differences }: ComparedPage,
+    hashes: &mut [Hashes],
+) -> Result<MergedPage<'static>, PageFailure> {
+    if let Some((first, rest)) = hashes.split_first_mut() {
+        first.extend(states.hashes());
+        rest.iter_mut().zip(others).for_each(|(hashes, page)| hashes.extend(page.rows));
+    }
+    let is_descending = query.selection.is_descending();
+    if differences.keys.is_empty() {
+        return Ok(merge_differences(states, &differences, Vec::new(), is_descending));
+    }
+    let keys = Selection::Keys(differences.keys.iter().take(PAGE_ITEMS_MAX).cloned().collect());
+    let fetch = PageRequest { queries: &[PageQuery::new(&keys, PAGE_ITEMS_MAX, true)], ..request };
+    let asked = &nodes[usize::from(query.with_tombstones)..];
+    let mut fetched = state_pages(router, asked, PageForm::States, fetch).await?;
+    // Each replica may have listed a whole page of keys that the others lack.
+    if differences.keys.len() > PAGE_ITEMS_MAX {
+        let last = differences.keys[PAGE_ITEMS_MAX - 1].as_str();
+        for ReplicaPage { page, .. } in &mut fetched {
+            page.upto.get_or_insert_with(|| Cow::Owned(last.to_owned()));
+        }
+    }
+    if query.with_tombstones {
+        return Ok(merge_differences(states, &differences, fetched, is_descending));
+    }
+    // A replica that omitted a tombstone needs no repair with it.
+    for (hashes, page) in hashes.iter_mut().zip(&fetched) {
+        differences.keys.iter().for_each(|key| _ = hashes.remove(key.as_str()));
+        hashes.extend(page.hashes());
+    }
+    Ok(merge_fetched(states, &differences, fetched, is_descending))
+}
+
+/// The page of states or outlines that each of `nodes` has for the request's first query.
+pub(crate) async fn state_pages(
+    router: &Router,
+    nodes: &[NodeId],
+    form: PageForm,
+    request: PageRequest<'_>,
+) -> Result<Vec<ReplicaPage<'static>>, PageFailure> {
+    let replies = ask_all(router, nodes, repeat(form), request).await?;
+    let first = |(node, reply)| states_of(node, reply)?.into_iter().next().ok_or(PageFailure::Replica(node));
+    nodes.iter().copied().zip(replies).map(first).collect()
+}
+
+fn states_of(node: NodeId, reply: PageReply<'static>) -> Result<Vec<ReplicaPage<'static>>, PageFailure> {
+    match reply.pages {
+        Pages::States(clock, pages) => {
+            Ok(pages.into_iter().map(|page| ReplicaPage { clock: clock.clone(), page }).collect())
+        }
+        Pages::TooLarge(bytes) => Err(PageFailure::TooLarge(bytes)),
+        Pages::Hashes(_) => Err(PageFailure::Replica(node)),
+    }
+}
+
+/// Asks all `nodes` concurrently, and returns their replies in their order.
+async fn ask_all(
+    router: &Router,
+    nodes: &[NodeId],
+    forms: impl Iterator<Item = PageForm>,
+    request: PageRequest<'_>,
+) -> Result<Vec<PageReply<'static>>, PageFailure> {
+    let asked: Vec<(NodeId, PageForm)> = nodes.iter().copied().zip(forms).collect();
+    // Remote requests go out first, so that they travel while the local snapshot is read.
+    let remote = asked.iter().filter(|(node, _)| *node != router.node());
+    let remote: Vec<_> = remote.map(|(node, form)| remote_pages(router, *node, *form, request)).collect();
+    router.await_row_check(nodes, request.partition).await;
+    let mut local = None;
+    if let Some((_, form)) = asked.iter().find(|(node, _)| *node == router.node()) {
+        let own = |vote: Vote<PageReply<'_>>| vote.counted().map(PageReply::into_owned);
+        local =
+            local_replica::or_log(local_replica::pages(router.shards(), request, *form, own).await).flatten();
+    }
+    let mut remote = join_all(remote).await.into_iter();
+    let reply = |node: &NodeId| {
+        let reply = if *node == router.node() { local.take() } else { remote.next().flatten() };
+        reply.ok_or(PageFailure::Replica(*node))
+    };
+    nodes.iter().map(reply).collect()
+}
+
+/// Resolves to `None` if the replica fails or may not vote.
+fn remote_pages(
+    router: &Router,
+    node: NodeId,
+    form: PageForm,
+    request: PageRequest<'_>,
+) -> impl Future<Output = Option<PageReply<'static>>> + use<> {
+    let message = Message::ItemsPage {
+        partition: request.partition.0,
+        queries: request.queries.iter().map(WireQuery::of).collect(),
+        bytes_max: u32::try_from(request.limits.bytes_max).unwrap_or(u32::MAX),
+        item_bytes_max: request.limits.item_bytes_max as u64,
+        form,
+    };
+    let answer = router.ask(node, &message);
+    async move { decode_pages(&answer.await.ok()?) }
+}
+
+fn decode_pages(body: &[u8]) -> Option<PageReply<'static>> {
+    let answer = PageAnswer::decode(body).ok().filter(|answer| answer.may_vote)?;
+    let pages = match answer.rows {
+        PageRows::Hashes(pages) => {
+            let row = |(key, hash): (&str, WireHash)| (key.to_owned(), hash.0);
+            let pages = pages.into_iter().map(|(upto, rows)| HashPage {
+                rows: rows.into_iter().map(row).collect(),
+                upto: upto.map(str::to_owned),
+            });
+            Pages::Hashes(pages.collect())
+        }
+        PageRows::TooLarge(bytes) => Pages::TooLarge(usize::try_from(bytes).unwrap_or(usize::MAX)),
+        PageRows::States(pages) => {
+            let owned = |key: &str| Cow::Owned(key.to_owned());
+            let entry =
+                |(key, item): &(&str, WireItem<'_>)| Some((owned(key), item.open().ok()?.into_owned()));
+            let pages = pages.iter().map(|(upto, rows)| {
+                Some(SourcePage {
+                    items: rows.iter().map(entry).collect::<Option<_>>()?,
+                    upto: upto.map(owned),
+                })
+            });
+            Pages::States(answer.clock.open().ok()?, pages.collect::<Option<_>>()?)
+        }
+    };
+    Some(PageReply { pages, omitted: answer.omitted.map(|sum| sum.0) })
+}

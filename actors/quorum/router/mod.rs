@@ -1,0 +1,457 @@
+//! How this node reaches the replicas of a shard: which ones, in which order, and with which deadline.
+
+pub mod signals;
+
+use self::signals::RemoteSubscriptions;
+use crate::message::Message;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::{RwLock, oneshot};
+use tokio::task::JoinHandle;
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
+use troupe_base::limits::{
+    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, RELAY_KEPT_MS, RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S,
+};
+use troupe_control::layout::{CurrentLayout, Layout};
+use troupe_shard::{Shards, UnknownCause, WriteError};
+use troupe_store::segments::SegmentSet;
+use troupe_transport::{Link, LinkState, Peers, Refusal, RequestError, Subsystem};
+
+/// What the shells of all operations share.
+pub struct Router {
+    node: NodeId,
+    shards: Shards,
+    peers: Peers,
+    layouts: CurrentLayout,
+    subscriptions: RemoteSubscriptions,
+    runtime: Handle,
+    counts: Counts,
+    calls: Calls,
+    /// By leader.
+    relays: Arc<Mutex<BTreeMap<NodeId, Relay>>>,
+}
+
+/// The search for a third node that reaches a leader to which this node has no working link.
+#[derive(Clone, Copy)]
+struct Relay {
+    probe_at: Instant,
+    /// The last node that has reached the leader, and until when that counts.
+    found: Option<(NodeId, Instant)>,
+}
+
+impl Router {
+    /// Background tasks run on the current Tokio runtime.
+    pub fn new(node: NodeId, shards: Shards, peers: Peers, layouts: CurrentLayout) -> Router {
+        let runtime = Handle::current();
+        let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
+        Router {
+            node,
+            shards,
+            peers,
+            layouts,
+            subscriptions,
+            runtime,
+            counts: Counts::default(),
+            calls: Calls::default(),
+            relays: Arc::default(),
+        }
+    }
+
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+
+    pub fn shards(&self) -> &Shards {
+        &self.shards
+    }
+
+    pub fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub fn layout(&self) -> Layout {
+        (self.layouts)()
+    }
+
+    pub fn subscriptions(&self) -> &RemoteSubscriptions {
+        &self.subscriptions
+    }
+
+    pub fn counts(&self) -> &Counts {
+        &self.counts
+    }
+
+    pub fn calls(&self) -> &Calls {
+        &self.calls
+    }
+
+    /// Runs a task that continues when the request that started it is dropped.
+    pub fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        self.runtime.spawn(task)
+    }
+
+    /// Whether this node is the only replica of the shard in every live layout version. A sole replica is read even if it
+    /// lost data, because no other node has a copy.
+    pub fn is_sole(&self, layout: &Layout, shard: ShardIndex) -> bool {
+        layout.is_sole_holder(self.node, shard)
+    }
+
+    /// The reachable replicas that a read of the shard may ask, the nearest first, and the read quorum.
+    pub fn readers(&self, layout: &Layout, shard: ShardIndex) -> (Vec<NodeId>, usize) {
+        let set = layout.read_set(shard);
+        (self.nearest(&set.nodes), set.read_quorum)
+    }
+
+    /// The replicas that may lead the shard's transactions and can be reached, if only through a [relay](Router::relay_to),
+    /// in the order in which all nodes try them. Those that have stopped answering pings come last.
+    pub fn leaders(&self, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
+        let links = self.peers.links();
+        let mut reachable = Vec::new();
+        let mut suspected = Vec::new();
+        for leader in layout.leaders(shard) {
+            let is_direct = leader == self.node || is_working(&links, leader);
+            // Leading beside a better leader would slow both down.
+            if !is_direct && reachable.is_empty() {
+                self.seek_relay(leader, &layout.read_set(shard).nodes, &links);
+            }
+            if is_direct || self.relay_to(leader).is_some() {
+                reachable.push(leader);
+            } else if links.get(&leader).is_some_and(|link| link.is_up) {
+                suspected.push(leader);
+            }
+        }
+        reachable.append(&mut suspected);
+        reachable
+    }
+
+    /// Whether this node is the first of [`Router::leaders`].
+    pub fn is_first_leader(&self, shard: ShardIndex) -> bool {
+        let layout = self.layout();
+        let is_first_of_all = layout.leaders(shard).next() == Some(self.node);
+        is_first_of_all || self.leaders(&layout, shard).first() == Some(&self.node)
+    }
+
+    /// A node that has lately reached `leader`, unless this node has a working link to it.
+    pub fn relay_to(&self, leader: NodeId) -> Option<NodeId> {
+        let links = self.peers.links();
+        if is_working(&links, leader) {
+            return None;
+        }
+        let (relay, until) = lock(&self.relays).get(&leader)?.found?;
+        (monotonic_now() < until && is_working(&links, relay)).then_some(relay)
+    }
+
+    /// Asks `replicas` in the background whether they reach `leader`. Their links alone do not tell: the leader may hang.
+    fn seek_relay(&self, leader: NodeId, replicas: &[NodeId], links: &BTreeMap<NodeId, LinkState>) {
+        let now = monotonic_now();
+        let mut relays = lock(&self.relays);
+        let relay = relays.entry(leader).or_insert(Relay { probe_at: now, found: None });
+        if now < relay.probe_at {
+            return;
+        }
+        relay.probe_at = now + Duration::from_millis(RELAY_PROBE_MS);
+        drop(relays);
+        for replica in replicas.iter().copied().filter(|replica| is_working(links, *replica)) {
+            let probe = self.ask(replica, &Message::Probe { leader });
+            let relays = Arc::clone(&self.relays);
+            self.spawn(async move {
+                if probe.await.is_ok() {
+                    let until = monotonic_now() + Duration::from_millis(RELAY_KEPT_MS);
+                    lock(&relays).entry(leader).and_modify(|relay| relay.found = Some((replica, until)));
+                }
+            });
+        }
+    }
+
+    pub fn nearest(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        nearest_first(self.node, nodes, &self.peers.links())
+    }
+
+    /// How long a read waits before it asks one more replica: the 95th percentile of the two nearest candidates.
+    pub fn hedge_delay(&self, candidates: &[NodeId]) -> Duration {
+        hedge_delay(candidates, &self.peers.links())
+    }
+
+    /// Waits briefly for the row check of this node's replica, if this node is among `nodes`.
+    pub(crate) async fn await_row_check(&self, nodes: &[NodeId], partition: PartitionHash) {
+        if nodes.contains(&self.node) {
+            self.shards.is_soon_verified(partition.shard(), SegmentSet::of([partition])).await;
+        }
+    }
+
+    /// Sends a read request to another node. That node may work on it for [`REPLICA_READ_TIMEOUT_S`].
+    pub fn ask(
+        &self,
+        node: NodeId,
+        message: &Message<'_>,
+    ) -> BoxFuture<'static, Result<Bytes, RequestError>> {
+        let body = Bytes::from(message.encode());
+        let deadline = Duration::from_secs(REPLICA_READ_TIMEOUT_S);
+        self.peers.request(node, Link::Request, Subsystem::Replication, body, deadline)
+    }
+}
+
+// Requests that one node serves for another node's client: they are withdrawn when the client has gone, and a node that
+// stops finishes them first.
+
+/// The calls of one node, in both directions.
+#[derive(Default)]
+pub struct Calls {
+    made: AtomicU64,
+    /// The calls that are being served. Dropping a sender withdraws its call.
+    served: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<()>>>,
+    /// Each served call holds it for reading. A node that stops takes it for writing, for good.
+    admission: RwLock<()>,
+}
+
+/// A call that another node serves. It is withdrawn if this is dropped before [`OutgoingCall::answered`].
+pub struct OutgoingCall<'p> {
+    peers: &'p Peers,
+    to: Option<NodeId>,
+    pub number: u64,
+}
+
+/// Removes a served call from the table, also if its future is dropped.
+struct ServedCall<'c>(&'c Calls, (NodeId, u64));
+
+impl Calls {
+    /// Numbers a call to the node `to`.
+    pub fn begin<'p>(&self, peers: &'p Peers, to: NodeId) -> OutgoingCall<'p> {
+        OutgoingCall { peers, to: Some(to), number: self.made.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    /// Runs `work`, unless this node is stopping.
+    pub async fn serve<T>(&self, work: impl Future<Output = T>) -> Result<T, Refusal> {
+        let _admitted = self.admission.try_read().map_err(|_| Refusal::Stopping)?;
+        Ok(work.await)
+    }
+
+    /// Like [`Calls::serve`]. If `call` is withdrawn first, `work` is dropped and `None` returned.
+    pub async fn serve_unless_withdrawn<T>(
+        &self,
+        call: (NodeId, u64),
+        work: impl Future<Output = T>,
+    ) -> Result<Option<T>, Refusal> {
+        let (sender, is_withdrawn) = oneshot::channel();
+        self.served().insert(call, sender);
+        let _served = ServedCall(self, call);
+        tokio::select! {
+            biased;
+            _ = is_withdrawn => Ok(None),
+            outcome = self.serve(work) => outcome.map(Some),
+        }
+    }
+
+    pub fn withdraw(&self, from: NodeId, call: u64) {
+        self.served().remove(&(from, call));
+    }
+
+    /// Withdraws all calls of a node that can no longer receive the answers.
+    pub fn link_lost(&self, peer: NodeId) {
+        self.served().retain(|(from, _), _| *from != peer);
+    }
+
+    /// Waits for `first`, refuses new calls from then on, and waits for those that are being served. All of that takes at
+    /// most [`DRAIN_TIMEOUT_S`].
+    pub async fn drain_after(&self, first: impl Future<Output = ()>) {
+        let drained = async {
+            first.await;
+            self.admission.write().await
+        };
+        match tokio::time::timeout(Duration::from_secs(DRAIN_TIMEOUT_S), drained).await {
+            Ok(exclusive) => std::mem::forget(exclusive),
+            Err(_) => log::warn!("writes of other nodes' clients have not ended within {DRAIN_TIMEOUT_S} s"),
+        }
+    }
+
+    fn served(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), oneshot::Sender<()>>> {
+        lock(&self.served)
+    }
+}
+
+impl OutgoingCall<'_> {
+    pub fn answered(mut self) {
+        self.to = None;
+    }
+}
+
+impl Drop for OutgoingCall<'_> {
+    fn drop(&mut self) {
+        if let Some(to) = self.to {
+            // Without a link, the other node has withdrawn the call itself.
+            let _ = self.peers.tell(
+                to,
+                Subsystem::Replication,
+                Message::Withdraw { call: self.number }.encode().into(),
+            );
+        }
+    }
+}
+
+impl Drop for ServedCall<'_> {
+    fn drop(&mut self) {
+        self.0.served().remove(&self.1);
+    }
+}
+
+fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Duration {
+    let nearest = || candidates.iter().take(2).filter_map(|node| links.get(node));
+    let round_trip_ms = nearest().filter_map(|link| link.round_trip_us).max().unwrap_or(0) / 1000;
+    let usual_us = nearest().filter_map(|link| link.answer_p95_us).max();
+    let usual_ms = usual_us.map_or(round_trip_ms + HEDGE_MS_DEFAULT, |time_us| time_us.div_ceil(1000));
+    Duration::from_millis(usual_ms.clamp(*HEDGE_MS.start(), round_trip_ms + HEDGE_MS.end()))
+}
+
+fn is_working(links: &BTreeMap<NodeId, LinkState>, node: NodeId) -> bool {
+    links.get(&node).is_some_and(|link| link.is_up && !link.is_suspected)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is down is left out. One
+/// that was never timed comes after the others, and one that has stopped answering pings comes last.
+pub fn nearest_first(own: NodeId, nodes: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Vec<NodeId> {
+    let distance = |node: &NodeId| match links.get(node) {
+        _ if *node == own => Some(0),
+        Some(link) if link.is_up && link.is_suspected => Some(u64::MAX),
+        Some(link) if link.is_up => Some(link.round_trip_us.map_or(u64::MAX - 1, |time| time.max(1))),
+        Some(_) | None => None,
+    };
+    let mut reachable: Vec<(u64, NodeId)> =
+        nodes.iter().filter_map(|node| Some((distance(node)?, *node))).collect();
+    // Ties are broken by id, in an order that differs per node, so that the load spreads over the replicas.
+    reachable.sort_by_key(|(distance, node)| (*distance, node.0.map(|byte| byte ^ own.0[0])));
+    reachable.into_iter().map(|(_, node)| node).collect()
+}
+
+/// Counts since the start. Shared, without a lock.
+#[derive(Debug, Default)]
+pub struct Counts {
+    hedges: AtomicU64,
+    repairs: AtomicU64,
+    quorum_failures: AtomicU64,
+    conditional_writes: AtomicU64,
+    conditions_failed: AtomicU64,
+}
+
+/// The counters at one moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReplicaCounts {
+    /// Item reads that asked one more replica after the hedge delay.
+    pub hedges: u64,
+    /// Read repairs that item reads sent, one for each stale replica.
+    pub repairs: u64,
+    /// Reads and writes of items that too few replicas answered.
+    pub quorum_failures: u64,
+    /// Requests with a condition that this node's clients sent. Takes are not included.
+    pub conditional_writes: u64,
+    /// Those of them that were refused because a condition did not hold.
+    pub conditions_failed: u64,
+}
+
+impl Counts {
+    pub(crate) fn hedged(&self) {
+        self.hedges.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn repaired(&self, replicas: usize) {
+        self.repairs.fetch_add(replicas as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn no_quorum(&self) {
+        self.quorum_failures.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn written(&self, outcome: &Result<(), WriteError>) {
+        if let Err(
+            WriteError::NoCoordinator | WriteError::Unknown(UnknownCause::Replicas | UnknownCause::Remote),
+        ) = outcome
+        {
+            self.no_quorum();
+        }
+    }
+
+    pub fn written_conditionally(&self, error: Option<&WriteError>) {
+        self.conditional_writes.fetch_add(1, Ordering::Relaxed);
+        if let Some(WriteError::ConditionFailed(_)) = error {
+            self.conditions_failed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub fn now(&self) -> ReplicaCounts {
+        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        ReplicaCounts {
+            hedges: of(&self.hedges),
+            repairs: of(&self.repairs),
+            quorum_failures: of(&self.quorum_failures),
+            conditional_writes: of(&self.conditional_writes),
+            conditions_failed: of(&self.conditions_failed),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_node_is_asked_first_a_suspected_one_last_and_a_replica_without_a_link_not_at_all() {
+        let node = |number| NodeId([number; 32]);
+        let link = |is_up, round_trip_us| LinkState { is_up, round_trip_us, ..LinkState::default() };
+        let links = BTreeMap::from([
+            (node(1), link(true, Some(900))),
+            (node(2), link(true, Some(200))),
+            (node(3), link(false, Some(10))),
+            (node(4), link(true, None)),
+            (node(6), LinkState { is_suspected: true, ..link(true, Some(10)) }),
+        ]);
+        let all = [node(1), node(2), node(3), node(4), node(5), node(6), node(9)];
+        assert_eq!(nearest_first(node(9), &all, &links), [node(9), node(2), node(1), node(4), node(6)]);
+        assert_eq!(nearest_first(node(8), &all[..3], &links), [node(2), node(1)]);
+    }
+
+    #[test]
+    fn a_refusal_of_one_replica_is_no_failure_of_the_quorum() {
+        let counts = Counts::default();
+        counts.written(&Ok(()));
+        counts.written(&Err(WriteError::InsufficientStorage(None)));
+        counts.written(&Err(WriteError::NoCoordinator));
+        counts.written(&Err(WriteError::Unknown(UnknownCause::Replicas)));
+        counts.hedged();
+        counts.repaired(2);
+        counts.written_conditionally(None);
+        counts.written_conditionally(Some(&WriteError::NoCoordinator));
+        counts.written_conditionally(Some(&WriteError::ConditionFailed(Vec::new())));
+        assert_eq!(
+            counts.now(),
+            ReplicaCounts {
+                hedges: 1,
+                repairs: 2,
+                quorum_failures: 2,
+                conditional_writes: 3,
+                conditions_failed: 1
+            }
+        );
+    }
+
+    #[test]
+    fn a_distant_replica_is_not_hedged_before_it_can_have_answered() {
+        let delay_ms = |round_trip_us, answer_p95_us| {
+            let link =
+                LinkState { round_trip_us: Some(round_trip_us), answer_p95_us, ..LinkState::default() };
+            hedge_delay(&[NodeId([1; 32])], &[(NodeId([1; 32]), link)].into()).as_millis()
+        };
+        assert_eq!(delay_ms(100, Some(900_000)), 200);
+        assert_eq!(delay_ms(300_000, Some(310_000)), 310);
+        assert_eq!(delay_ms(300_000, Some(900_000)), 500);
+        assert_eq!(delay_ms(300_000, None), 350);
+    }
+}

@@ -1,0 +1,215 @@
+//! Waiting for commits: the part that polls and takes share.
+
+pub mod core;
+#[cfg(test)]
+mod tests;
+
+use self::core::{is_proven, missing_subscriptions};
+use crate::error::ReadError;
+use crate::local_replica;
+use crate::message::WireWatched;
+use crate::router::Router;
+use crate::router::signals::Subscriber;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::{ItemKey, NodeId};
+use troupe_base::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
+use troupe_causality::Item;
+use troupe_shard::{Subscription, Watched};
+
+/// A poller's subscriptions at the replicas of a read quorum. Dropping it ends them.
+#[derive(Default)]
+pub struct QuorumSubscription {
+    local: Option<Subscription>,
+    remote: Vec<Subscriber>,
+    /// Shared by all of `remote`.
+    notify: Arc<Notify>,
+    /// Set while subscriptions that were added after a read are not confirmed.
+    extension: Option<Extension>,
+    /// Whether this node's replica returned the result of the last read of an item.
+    is_result_held_here: bool,
+    /// A read has taken a signal that [`QuorumSubscription::wait`] has yet to report.
+    has_peeked: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Extension {
+    /// A failure is not reported earlier, or a replica that keeps refusing would keep the poller busy.
+    retry_at: Instant,
+    is_refused_locally: bool,
+}
+
+/// Why a poller woke up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WakeReason {
+    /// A replica committed a write since the last wake-up, or confirmed an added subscription.
+    Signalled,
+    /// A subscription ended: the poller must subscribe and read again.
+    Lost,
+}
+
+impl QuorumSubscription {
+    pub async fn new(router: &Router, watched: Watched) -> Result<QuorumSubscription, ReadError> {
+        let layout = router.layout();
+        let shard = watched.shard();
+        let mut subscription = QuorumSubscription::default();
+        if router.is_sole(&layout, shard) {
+            subscription.local = Some(router.shards().subscribe(watched).await?);
+        } else {
+            let (candidates, quorum) = router.readers(&layout, shard);
+            // Boxed, so that a waiting poll does not carry the memory for it.
+            Box::pin(subscription.join_quorum(router, &watched, candidates, quorum)).await?;
+        }
+        Ok(subscription)
+    }
+
+    /// Adds subscriptions until a read quorum of `readers` is subscribed.
+    pub async fn extend(&mut self, router: &Router, watched: &Watched, readers: &[NodeId]) {
+        let is_subscribed_at = |node| {
+            (node == router.node() && self.local.is_some())
+                || self.remote.iter().any(|subscriber| subscriber.peer() == node)
+        };
+        let read_quorum = router.layout().read_set(watched.shard()).read_quorum;
+        let missing = missing_subscriptions(readers, read_quorum, is_subscribed_at);
+        // After a loss the poller subscribes and reads again anyway.
+        if missing.is_empty() || self.is_lost() {
+            return;
+        }
+        let retry_at = Instant::from_std(monotonic_now()) + Duration::from_millis(RESUBSCRIBE_PAUSE_MS);
+        self.extension = Some(Extension { retry_at, is_refused_locally: false });
+        for node in missing {
+            // Boxed, so that a waiting poll does not carry the memory for it.
+            if !matches!(Box::pin(self.join(router, watched, node)).await, Ok(true)) {
+                self.extension = Some(Extension { retry_at, is_refused_locally: true });
+            }
+        }
+    }
+
+    /// Waits for the next reason to read again. Returns at once if there has been one since the last call. Cancelling it
+    /// loses nothing.
+    pub async fn wait(&mut self) -> WakeReason {
+        if std::mem::take(&mut self.has_peeked) && !self.is_lost() {
+            return WakeReason::Signalled;
+        }
+        self.next_reason().await
+    }
+
+    /// Resolves once the signals prove this node's state of the item, and `render` accepts that. The signals are left to
+    /// [`QuorumSubscription::wait`] too.
+    pub async fn proven<T>(
+        &mut self,
+        router: &Router,
+        key: &ItemKey,
+        bytes_max: usize,
+        render: impl Fn(&Item<'_>) -> Option<T>,
+    ) -> T {
+        while self.is_result_held_here {
+            let signalled =
+                self.remote.iter().filter_map(|subscriber| Some((subscriber.peer(), subscriber.hash()?)));
+            let signalled: BTreeMap<NodeId, u64> = signalled.collect();
+            if !signalled.is_empty() {
+                let layout = router.layout();
+                let mut sets = layout.other_sets(key.partition.shard());
+                sets.push(layout.read_set(key.partition.shard()).clone());
+                let own = local_replica::item_state(router.shards(), key, bytes_max, |vote| {
+                    let mut item = vote.counted()?.0.ok()?;
+                    let is_proven = is_proven(router.node(), item.state_hash(), &signalled, &sets);
+                    // Only a quorum can tell that a value was not renewed before it expired.
+                    (is_proven && !item.expire(router.shards().time().now())).then(|| render(&item))?
+                });
+                if let Ok(Some(rendered)) = own.await {
+                    return rendered;
+                }
+            }
+            if self.next_reason().await == WakeReason::Lost {
+                break;
+            }
+            self.has_peeked = true;
+        }
+        std::future::pending().await
+    }
+
+    /// Records the end of a read of an item. Earlier signals prove nothing from now on, so none is older than one read.
+    pub fn has_read(&mut self, is_result_held_here: bool) {
+        self.is_result_held_here = is_result_held_here;
+        self.remote.iter().for_each(Subscriber::forget_hash);
+    }
+
+    async fn next_reason(&mut self) -> WakeReason {
+        loop {
+            if self.is_lost() {
+                if let Some(extension) = self.extension {
+                    Box::pin(sleep_until(extension.retry_at)).await;
+                }
+                return WakeReason::Lost;
+            }
+            if self.extension.is_some() && self.remote.iter().all(Subscriber::is_subscribed) {
+                self.extension = None;
+                return WakeReason::Signalled;
+            }
+            // No short circuit: every signal is consumed.
+            if self.remote.iter().map(Subscriber::take_signal).fold(false, |any, signal| any | signal) {
+                return WakeReason::Signalled;
+            }
+            match &self.local {
+                Some(local) => tokio::select! {
+                    biased;
+                    () = local.changed() => return WakeReason::Signalled,
+                    () = self.notify.notified() => {}
+                },
+                None => self.notify.notified().await,
+            }
+        }
+    }
+
+    fn is_lost(&self) -> bool {
+        self.remote.iter().any(Subscriber::is_lost)
+            || self.extension.is_some_and(|extension| extension.is_refused_locally)
+    }
+
+    /// Asks one replica for a subscription, without waiting for another node. `false` if it is this node's replica, and
+    /// that may not vote.
+    async fn join(&mut self, router: &Router, watched: &Watched, node: NodeId) -> Result<bool, ReadError> {
+        if node != router.node() {
+            self.remote.push(router.subscriptions().join(node, WireWatched::of(watched), &self.notify));
+        } else if router.shards().may_read(watched.shard()) {
+            self.local = Some(router.shards().subscribe(watched.clone()).await?);
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Subscribes at the first candidates, and replaces each one that fails by the next.
+    async fn join_quorum(
+        &mut self,
+        router: &Router,
+        watched: &Watched,
+        candidates: Vec<NodeId>,
+        quorum: usize,
+    ) -> Result<(), ReadError> {
+        let links = router.peers().links();
+        let transit: Duration = candidates.iter().filter_map(|node| Some(links.get(node)?.transit())).sum();
+        let timeout = Duration::from_millis(SUBSCRIBE_TIMEOUT_MS) + transit;
+        let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
+        let mut candidates = candidates.into_iter();
+        loop {
+            self.remote.retain(|subscriber| !subscriber.is_lost());
+            while usize::from(self.local.is_some()) + self.remote.len() < quorum {
+                self.join(router, watched, candidates.next().ok_or(ReadError::Unavailable)?).await?;
+            }
+            if self.remote.iter().all(Subscriber::is_subscribed) {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                () = &mut deadline => return Err(ReadError::Unavailable),
+                () = self.notify.notified() => {}
+            }
+        }
+    }
+}

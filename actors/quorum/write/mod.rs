@@ -1,0 +1,226 @@
+//! The write path from any node to the replica that coordinates the write.
+//!
+//! ```text
+//!   Writer::write ─▶ Coordination ─┬─ this node ─────────────────────────┬─▶ write_here ─▶ Shards::write
+//!                         ▲        └─ another node: Message::Coordinate ─┘                      │
+//!                         └─────────────── not applied: try the next replica ◀──────────────────┘
+//! ```
+//!
+//! The coordinator's shard mints the dots, and sends the new states to the other replicas.
+
+pub mod core;
+
+use self::core::{Coordination, Effect, WriteAttempt, candidates, reaches_write_quorum, write_plan};
+use crate::message::{Message, WireWrite, WriteAnswer, Written};
+use crate::router::Router;
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use std::sync::Arc;
+use std::time::Duration;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::COORDINATE_TIMEOUT_S;
+use troupe_control::layout::Layout;
+use troupe_shard::{BatchPart, ItemWrite, Quota, Receipt, UnknownCause, WriteError, WritePlan};
+use troupe_store::totals::Growth;
+use troupe_transport::{Link, RequestError, Subsystem};
+
+/// What a coordinator does with a write.
+#[derive(Clone, Copy, Debug)]
+pub enum WriteMode {
+    Commit {
+        wants_receipts: bool,
+    },
+    /// Store nothing, and report whether the write would be refused and how much of the quota it needs.
+    DryRun,
+}
+
+/// Routes writes to their coordinators.
+#[derive(Clone, Copy)]
+pub struct Writer<'r> {
+    pub router: &'r Router,
+    pub quota: Option<Quota>,
+}
+
+impl Writer<'_> {
+    /// Writes items of one shard in one transaction, at whichever replica can coordinate them.
+    pub async fn write(
+        &self,
+        layout: &Layout,
+        shard: ShardIndex,
+        writes: Arc<Vec<ItemWrite>>,
+    ) -> Result<Vec<Receipt>, WriteError> {
+        let mode = WriteMode::Commit { wants_receipts: true };
+        Ok(self.coordinate(layout, BatchPart { shard, writes }, mode, None).await?.receipts)
+    }
+
+    /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in the same order.
+    ///
+    /// The parts that this node coordinates go to their shards together and are answered together, which keeps the cost
+    /// per part low.
+    pub async fn write_all(
+        &self,
+        layout: &Layout,
+        parts: Vec<BatchPart>,
+        wants_receipts: bool,
+    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+        let commit = async |at: usize, part, refusal| {
+            let mode = WriteMode::Commit { wants_receipts };
+            let written = self.coordinate(layout, part, mode, refusal).await;
+            (at, written.map(|written| written.receipts))
+        };
+        let (here, elsewhere): (Vec<_>, Vec<_>) =
+            parts.into_iter().enumerate().partition(|(_, part)| self.is_first_coordinator(layout, part));
+        let (places, here): (Vec<usize>, Vec<BatchPart>) = here.into_iter().unzip();
+        let plan = WritePlan { wants_receipts, quota: self.quota, ..WritePlan::new(layout.clone()) };
+        let (written, mut outcomes) = join(
+            self.router.shards().write_all(&here, plan),
+            join_all(elsewhere.into_iter().map(|(at, part)| commit(at, part, None))),
+        )
+        .await;
+        let mut retries = Vec::new();
+        for ((outcome, part), at) in written.into_iter().zip(here).zip(places) {
+            match outcome {
+                Ok(receipts) => outcomes.push((at, Ok(receipts))),
+                Err(error) => retries.push(commit(at, part, Some(error))),
+            }
+        }
+        outcomes.extend(join_all(retries).await);
+        outcomes.sort_unstable_by_key(|(at, _)| *at);
+        outcomes.into_iter().map(|(_, outcome)| outcome).collect()
+    }
+
+    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed a quota. A
+    /// part that only creates one item under no quota is checked against a snapshot, which saves a round
+    /// trip to its shard.
+    ///
+    /// # Errors
+    /// As [`Writer::write`].
+    pub async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), WriteError> {
+        let shards = self.router.shards();
+        let is_single = |part: &&BatchPart| {
+            self.quota.is_none()
+                && part.writes.len() == 1
+                && layout.replicas(part.shard).contains(&self.router.node())
+        };
+        let (single, mut checked): (Vec<_>, Vec<_>) = parts.iter().partition(is_single);
+        let skips = shards.can_skip_check(&single).await;
+        checked.extend(single.into_iter().zip(skips).filter(|(_, skips)| !skips).map(|(part, _)| part));
+        let checks =
+            checked.into_iter().map(|part| self.coordinate(layout, part.clone(), WriteMode::DryRun, None));
+        let mut total = Growth::default();
+        for checked in join_all(checks).await {
+            // Parts commit in any order, or fail. So a part that shrinks frees no quota for the others.
+            let growth = checked?.growth;
+            total = total.and(growth.map(|amount| amount.max(0)));
+        }
+        match parts.first().and_then(|part| shards.quota_of(&part.writes, self.quota)) {
+            Some(quota) => Ok(quota.check(total)?),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether [`Coordination::start`] would ask this node first, and this node can coordinate without waiting.
+    fn is_first_coordinator(&self, layout: &Layout, part: &BatchPart) -> bool {
+        let node = self.router.node();
+        let shard = part.shard;
+        layout.replicas(shard).contains(&node)
+            && layout.read_set(shard).nodes.contains(&node)
+            && self.router.shards().is_verified(shard, ItemWrite::segments(&part.writes))
+            && has_write_quorum(self.router, layout, shard)
+    }
+
+    /// Asks the candidates in turn. `local_refusal` is this node's answer if it was the first candidate and has been
+    /// asked already.
+    async fn coordinate(
+        &self,
+        layout: &Layout,
+        part: BatchPart,
+        mode: WriteMode,
+        local_refusal: Option<WriteError>,
+    ) -> Result<Written, WriteError> {
+        if !layout.is_assigned() {
+            return Err(WriteError::NoLayout);
+        }
+        let candidates = candidates(layout, part.shard, |nodes| self.router.nearest(nodes));
+        let (mut coordination, mut effect) =
+            Coordination::start(candidates, &layout.read_set(part.shard).nodes);
+        if let Some(error) = local_refusal {
+            effect = coordination.step(WriteAttempt::Local(Err(error)));
+        }
+        let mut written = Written::default();
+        loop {
+            let attempt = match effect {
+                Effect::Ask(node) if node == self.router.node() => {
+                    let outcome = self.write_here(layout, part.clone(), mode).await;
+                    WriteAttempt::Local(outcome.map(|reported| written = reported))
+                }
+                Effect::Ask(node) => match self.write_at(node, layout, &part, mode).await {
+                    Ok(outcome) => WriteAttempt::Remote(outcome.map(|reported| written = reported)),
+                    Err(error) => WriteAttempt::NoAnswer(error),
+                },
+                Effect::Answer(outcome) => {
+                    self.router.counts().written(&outcome);
+                    return outcome.map(|()| written);
+                }
+            };
+            effect = coordination.step(attempt);
+        }
+    }
+
+    async fn write_at(
+        &self,
+        node: NodeId,
+        layout: &Layout,
+        part: &BatchPart,
+        mode: WriteMode,
+    ) -> Result<Result<Written, WriteError>, RequestError> {
+        let body = encode_request(layout, &part.writes, mode, self.quota);
+        let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
+        let answer = self.router.peers().request(node, Link::Request, Subsystem::Replication, body, deadline);
+        let answer = WriteAnswer::decode(&answer.await?);
+        Ok(answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0))
+    }
+
+    /// Coordinates a write at this node's replica, for this node's gateway or for another node's.
+    pub async fn write_here(
+        &self,
+        layout: &Layout,
+        part: BatchPart,
+        mode: WriteMode,
+    ) -> Result<Written, WriteError> {
+        let BatchPart { shard, writes } = part;
+        let plan = write_plan(layout, self.router.node(), shard)
+            .ok()
+            .filter(|_| has_write_quorum(self.router, layout, shard));
+        let plan = WritePlan { quota: self.quota, ..plan.ok_or(WriteError::NoCoordinator)? };
+        match mode {
+            WriteMode::Commit { wants_receipts } => {
+                let plan = WritePlan { wants_receipts, ..plan };
+                let receipts = self.router.shards().write(shard, writes, plan).await?;
+                Ok(Written { receipts, ..Written::default() })
+            }
+            WriteMode::DryRun => {
+                let growth = self.router.shards().check(shard, writes, plan).await?;
+                Ok(Written { growth, ..Written::default() })
+            }
+        }
+    }
+}
+
+/// Whether this node has links to a write quorum of the shard. A sole replica does not need to consult the links.
+pub fn has_write_quorum(router: &Router, layout: &Layout, shard: ShardIndex) -> bool {
+    router.is_sole(layout, shard)
+        || reaches_write_quorum(layout, router.node(), shard, &router.peers().links())
+}
+
+fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode, quota: Option<Quota>) -> Bytes {
+    let version = layout.version().number;
+    let writes = writes.iter().map(WireWrite::of).collect();
+    let message = match mode {
+        WriteMode::Commit { wants_receipts } => {
+            Message::Coordinate { version, writes, wants_receipts, quota }
+        }
+        WriteMode::DryRun => Message::Check { version, writes, quota },
+    };
+    message.encode().into()
+}

@@ -1,0 +1,239 @@
+//! What the operations of one transaction do to its items.
+
+use std::collections::BTreeMap;
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::ids::{Partition, SortKey, WriterId};
+use troupe_base::limits::REGISTER_TIMES_PER_MS;
+use troupe_causality::{Context, Dot, Expiry, Item, Value};
+use troupe_quorum::message::transaction::{
+    ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason,
+};
+use troupe_shard::{
+    FailedCondition, FailureReason, ItemWrite, Quota, Receipt, ShardLimits, WriteError, quota_charge,
+};
+use troupe_store::totals::Growth;
+
+/// The times with which a group is evaluated.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderTime {
+    /// The leader's wall clock, unless that is outvoted. Dots follow it, so that they are not used again after all replicas were restored.
+    pub wall: WallMs,
+    /// The cluster's time. Values that have expired by it count as deleted.
+    pub cluster: ExpiryTime,
+    /// The time at which the delays and leases of jobs begin.
+    pub jobs: WallMs,
+}
+
+/// Items of one partition.
+pub(super) type ItemsByKey<'i> = BTreeMap<SortKey, Item<'i>>;
+
+/// Applies the transactions of a group.
+pub(super) struct Applier {
+    pub(super) now: LeaderTime,
+    pub(super) limits: ShardLimits,
+    /// The newest time of the register that is used.
+    pub(super) time: u64,
+}
+
+impl Applier {
+    /// The new states and the results of one transaction. `olds` has the items that it names.
+    pub(super) fn apply<'i>(
+        &mut self,
+        partition: &Partition,
+        operations: &'i [ItemOperation],
+        olds: &ItemsByKey<'i>,
+        quota: Option<Quota>,
+    ) -> Result<(ItemsByKey<'i>, Vec<OperationResult>), WriteError> {
+        let missing = Item::empty();
+        let old = |key: &SortKey| olds.get(key).unwrap_or(&missing);
+        let failure = |operation: &ItemOperation| failure(operation, &self.shown(old(&operation.sort_key)));
+        let failed: Vec<_> = operations.iter().filter_map(failure).collect();
+        if !failed.is_empty() {
+            return Err(WriteError::ConditionFailed(failed));
+        }
+        let mut news = ItemsByKey::new();
+        let mut results = Vec::with_capacity(operations.len());
+        for operation in operations {
+            let item = operation.item().map(|key| news.get(key).unwrap_or_else(|| old(key)).clone());
+            results.push(self.act(partition, operation, item.unwrap_or_default(), &mut news)?);
+        }
+        if let Some(quota) = quota {
+            let only_deletes = operations.iter().all(ItemOperation::adds_no_value);
+            let charge = |(key, new): (&SortKey, &Item<'_>)| {
+                quota_charge(partition, key, only_deletes || new.is_tombstone(), old(key), new)
+            };
+            quota.check(news.iter().map(charge).fold(Growth::default(), Growth::and))?;
+        }
+        Ok((news, results))
+    }
+
+    /// The item as a reader sees it now. It must not be stored.
+    pub(super) fn shown<'i>(&self, item: &'i Item<'_>) -> Item<'i> {
+        let mut shown = item.borrowed();
+        shown.expire(self.now.cluster);
+        shown
+    }
+
+    /// An unused time of the register.
+    pub(super) fn next_time(&mut self) -> u64 {
+        self.time = self.time.saturating_add(1).max(self.now.wall.0.saturating_mul(REGISTER_TIMES_PER_MS));
+        self.time
+    }
+
+    /// Applies one operation to `item`, and adds what it changes to `news`.
+    fn act<'i>(
+        &mut self,
+        partition: &Partition,
+        operation: &'i ItemOperation,
+        mut item: Item<'i>,
+        news: &mut ItemsByKey<'i>,
+    ) -> Result<OperationResult, WriteError> {
+        let key = &operation.sort_key;
+        let shown = self.shown(&item);
+        let refusal = |reason| WriteError::ConditionFailed(vec![failed(key, &shown, reason)]);
+        let values = || live_values(&shown).map(|value| value.clone().into_owned()).collect::<Vec<_>>();
+        let mut result = OperationResult { existed: !shown.is_tombstone(), ..OperationResult::default() };
+        if operation.wants_values {
+            result.values = values();
+        }
+        let mut job = None;
+        let mut replacement = Vec::new();
+        match &operation.action {
+            None => {}
+            // A value that is only hidden is deleted all the same.
+            Some(ItemAction::Set(Value::Tombstone)) if item.is_tombstone() => {}
+            Some(ItemAction::Set(value)) => replacement.push(value.borrowed()),
+            Some(ItemAction::Insert(context, value)) => {
+                let partition = partition.clone();
+                let sort_key = key.clone();
+                let write = ItemWrite { partition, sort_key, context: context.clone(), value: value.clone() };
+                let mut new = item.borrowed();
+                let limits = self.limits;
+                let now = self.now.cluster;
+                let dot = write.apply(&mut new, &limits, now, |context, _| self.mint(context))?;
+                result.receipt = write.receipt(dot, &new);
+                result.expiry = last_expiry(&new);
+                news.insert(key.clone(), new.into_owned());
+                return Ok(result);
+            }
+            Some(ItemAction::Add { amount, min, max, expiry }) => {
+                let sum = *result.sum.insert(sum(&shown, *amount, *min, *max).map_err(refusal)?);
+                let expiry = if result.existed { last_expiry(&shown) } else { *expiry };
+                replacement.push(Value::until(sum.to_string().into_bytes().into(), expiry));
+            }
+            Some(ItemAction::Touch(expiry)) => {
+                let bytes = live_values(&shown).filter_map(Value::bytes);
+                replacement.extend(bytes.map(|bytes| Value::until(bytes.to_vec().into(), *expiry)));
+            }
+            Some(ItemAction::Enqueue { value, delay_ms }) => {
+                job = Some((
+                    self.job_key(key.as_str(), 0, false, *delay_ms).map_err(refusal)?,
+                    vec![value.borrowed()],
+                ));
+            }
+            Some(ItemAction::Requeue { delay_ms, reason }) => {
+                let old = JobKey::parse(key.as_str()).ok_or(FailureReason::Condition).map_err(refusal)?;
+                let attempts = old.attempts.saturating_add(u32::from(*reason == RequeueReason::Take));
+                let is_leased = *reason != RequeueReason::Retry;
+                job = Some((
+                    self.job_key(old.name, attempts, is_leased, *delay_ms).map_err(refusal)?,
+                    values(),
+                ));
+                replacement.push(Value::Tombstone);
+            }
+        }
+        let is_written = !replacement.is_empty() || job.is_some();
+        let mut described = &item;
+        if !replacement.is_empty() {
+            self.replace(&mut item, replacement);
+            described = news.entry(key.clone()).insert_entry(item).into_mut();
+        }
+        if let Some((key, values)) = job {
+            // The key is new, so its item need not be read.
+            let job = news.entry(result.sort_key.insert(key).clone()).or_default();
+            self.replace(job, values);
+            described = job;
+        }
+        // A new value has its own tag even if it has expired already. With the tag of absent items, its writer could renew
+        // a lock that it does not hold.
+        let shown = if is_written { described.borrowed() } else { self.shown(described) };
+        let receipt = Receipt { context: shown.token_context(), etag: shown.etag() };
+        Ok(OperationResult { receipt, expiry: last_expiry(&shown), ..result })
+    }
+
+    fn replace<'i>(&mut self, item: &mut Item<'i>, values: Vec<Value<'i>>) {
+        let context = item.token_context();
+        values.into_iter().for_each(|value| item.write(self.mint(&context), &context, value));
+    }
+
+    /// After a restore of all replicas, a client's token may be ahead of the register.
+    fn mint(&mut self, context: &Context) -> Dot {
+        self.time = self.time.max(context.time_of(WriterId::REGISTER));
+        Dot { writer: WriterId::REGISTER, time: self.next_time() }
+    }
+
+    /// Fails only for a name that the gateway would have refused.
+    fn job_key(
+        &mut self,
+        name: &str,
+        attempts: u32,
+        is_leased: bool,
+        delay_ms: u64,
+    ) -> Result<SortKey, FailureReason> {
+        let due_ms = self.now.jobs.0.saturating_add(delay_ms);
+        let key = JobKey { due_ms, serial: self.next_time(), attempts, is_leased, name };
+        SortKey::new(&key.to_string()).map_err(|_| FailureReason::Condition)
+    }
+}
+
+/// Why the operation cannot be applied to the item that is `shown`, if it cannot.
+fn failure(operation: &ItemOperation, shown: &Item<'_>) -> Option<FailedCondition> {
+    let reason = match operation.action {
+        _ if operation.condition.is_some_and(|condition| !condition.holds(shown.etag())) => {
+            FailureReason::Condition
+        }
+        Some(ItemAction::Requeue { .. }) if shown.is_tombstone() => FailureReason::Condition,
+        Some(ItemAction::Add { amount, min, max, .. }) => sum(shown, amount, min, max).err()?,
+        Some(_) | None => return None,
+    };
+    Some(failed(&operation.sort_key, shown, reason))
+}
+
+fn failed(sort_key: &SortKey, shown: &Item<'_>, reason: FailureReason) -> FailedCondition {
+    let etag = shown.etag();
+    let context = shown.token_context();
+    let expiry = last_expiry(shown);
+    FailedCondition { sort_key: sort_key.clone(), etag, context, reason, expiry }
+}
+
+fn sum(shown: &Item<'_>, amount: i64, min: Option<i64>, max: Option<i64>) -> Result<i64, FailureReason> {
+    let mut values = live_values(shown).filter_map(Value::bytes);
+    let number = match (values.next(), values.next()) {
+        (None, _) => 0,
+        (Some(bytes), None) => integer(bytes).ok_or(FailureReason::NotInteger)?,
+        (Some(_), Some(_)) => return Err(FailureReason::SeveralValues),
+    };
+    match number.checked_add(amount) {
+        None => Err(FailureReason::Overflow),
+        Some(sum) if min.is_some_and(|min| sum < min) => Err(FailureReason::BelowMin),
+        Some(sum) if max.is_some_and(|max| sum > max) => Err(FailureReason::AboveMax),
+        Some(sum) => Ok(sum),
+    }
+}
+
+/// Accepts only the text that an addition writes. A postcode with a leading zero is no counter.
+fn integer(bytes: &[u8]) -> Option<i64> {
+    let number: i64 = str::from_utf8(bytes).ok()?.parse().ok()?;
+    (number.to_string().as_bytes() == bytes).then_some(number)
+}
+
+fn live_values<'s, 'i>(shown: &'s Item<'i>) -> impl Iterator<Item = &'s Value<'i>> {
+    shown.values().into_iter().filter(|value| value.bytes().is_some())
+}
+
+/// `None` if there is no value, or one that never expires.
+fn last_expiry(shown: &Item<'_>) -> Option<Expiry> {
+    let mut values = shown.siblings().filter(|(_, value)| value.bytes().is_some());
+    values.try_fold(None, |last, (_, value)| Some(last.max(Some(value.expiry()?))))?
+}

@@ -1,0 +1,45 @@
+//! Transactions, which include conditional writes and takes: Paxos over one register for each shard.
+//!
+//! ```text
+//!                      ┌─▶ evaluate on the own replica ─▶ offer to another one ───┐
+//! route ─▶ queue ─▶ Prepare: promise; read items and outcomes ─▶ evaluate ─▶ Accept ─▶ Store ─▶ answers
+//!   │        ▲          ▲            │ another leader's proposal is open
+//!   └▶ take ─┘          └─ Store ◀─ Accept
+//! ```
+//!
+//! | file | part |
+//! |---|---|
+//! | `route` | [`Transactions`], which brings a transaction to the shard's leader |
+//! | `admission` | lets the large writes of users in by turns |
+//! | [`batch_gate`] | holds back a bucket's batches while a backup reads its last changes |
+//! | `take`, `candidates` | finds the candidates of takes, keeps them current, and waits until there are some |
+//! | `backlog` | the leader's queue, which is fair between accounts |
+//! | `shell`, [`core`] | the leader's task, and its part in Paxos |
+//! | `group` | evaluates queued transactions in turn, each of them once |
+//! | `apply` | what the operations do to items |
+//! | [`outcomes`] | bounds the stored outcomes |
+//!
+//! The acceptors are the shards. `docs/design/conditional-writes.md` explains the protocol, and
+//! `docs/design/transactions.md` what runs on it.
+
+mod admission;
+mod apply;
+mod backlog;
+pub mod batch_gate;
+mod candidates;
+pub mod core;
+mod group;
+pub mod outcomes;
+mod route;
+mod shell;
+mod take;
+#[cfg(test)]
+mod tests;
+
+pub use admission::AdmittedWrite;
+pub use apply::LeaderTime;
+pub use candidates::TakeCandidates;
+pub use group::{QueuedTransaction, group_size, list_candidates};
+pub use route::Transactions;
+pub use shell::{LeaderQueues, settle};
+pub use take::TakeWaiter;

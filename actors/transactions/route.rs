@@ -1,0 +1,223 @@
+//! Brings a transaction to the leader of its shard. The next replica is asked only if the one before has certainly
+//! written nothing. A leader behind a cut link is reached through a third node.
+
+use crate::admission::{AdmittedWrite, NotAdmitted, WriteAdmission, cost_of};
+use crate::batch_gate::BatchGate;
+use crate::shell::{LeaderQueues, enqueue, finish_idle_proposals};
+use crate::take::{TakeQueues, TakeWaiter, WaiterLines};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use troupe_base::ids::{BucketId, NodeId, Partition};
+use troupe_base::limits::{
+    COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, LEADER_RESTARTS_MAX, STALL_WAIT_S, STALLED_AFTER_MS,
+    TRANSACTION_ADMISSION_MS, WRITE_TIMEOUT_S,
+};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::request_context::{RequestOrigin, current_account};
+use troupe_control::layout::Layout;
+use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, Transaction, TransactionBody};
+use troupe_quorum::message::{Message, WireTransaction, decode};
+use troupe_quorum::router::Router;
+use troupe_quorum::write::core::{Coordination, Effect, WriteAttempt, write_plan};
+use troupe_quorum::write::has_write_quorum;
+use troupe_shard::{BatchPart, UnknownCause, WriteError};
+use troupe_transport::{Link, RequestError, Subsystem, wait_for_peers};
+
+/// The transactions of one node. Dropping one of its futures withdraws a transaction that is not proposed yet.
+pub struct Transactions {
+    router: Arc<Router>,
+    pub leaders: LeaderQueues,
+    takes: TakeQueues,
+    waiters: WaiterLines,
+    admission: WriteAdmission,
+    pub batch_gate: Arc<BatchGate>,
+}
+
+impl Transactions {
+    pub fn start(router: Arc<Router>) -> Transactions {
+        let (takes, waiters, admission, batch_gate) = Default::default();
+        let leaders = LeaderQueues::default();
+        let accepted = router.shards().proposal_accepted();
+        router.spawn(finish_idle_proposals(Arc::downgrade(&router), leaders.clone(), accepted));
+        Transactions { router, leaders, takes, waiters, admission, batch_gate }
+    }
+
+    pub fn take_waiter(&self, partition: &Partition, kind: &TakeKind) -> TakeWaiter {
+        self.waiters.waiter(Arc::clone(&self.router), self.leaders.clone(), partition, kind)
+    }
+
+    pub async fn admit_batch(&self, parts: &[BatchPart]) -> Result<Option<AdmittedWrite>, WriteError> {
+        let requests = || self.router.shards().client_requests();
+        let turn = self.admission.enter(current_account(), || cost_of(parts), requests);
+        turn.await.map_err(|NotAdmitted| WriteError::Overloaded)
+    }
+
+    /// Begins or ends a hold of batches at `nodes`. It reads through leaders to settle unknown outcomes.
+    pub async fn set_hold(&self, nodes: &[NodeId], bucket: BucketId, hold: u64, is_held: bool) -> bool {
+        let transact = move |read| async move { self.run(&Arc::new(read)).await };
+        self.batch_gate.set_at(&self.router, transact, nodes, bucket, hold, is_held).await
+    }
+
+    /// Has the leader decide a transaction of this node.
+    pub async fn run(&self, transaction: &Arc<Transaction>) -> RequestOutcome {
+        let layout = self.router.layout();
+        if !layout.is_assigned() {
+            return Err(WriteError::NoLayout);
+        }
+        let mut waits_for_disk = layout.read_set(transaction.partition.shard()).nodes.len() == 1;
+        loop {
+            match self.ask_in_turn(&layout, transaction, waits_for_disk).await {
+                // The disks of all leaders may be slow, and then the transaction has to wait for one.
+                Err(WriteError::Overloaded) if !waits_for_disk => waits_for_disk = true,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Decides the transaction of another node, or passes it on to the leader `relay_to`.
+    pub async fn serve(
+        &self,
+        layout: &Layout,
+        transaction: &Arc<Transaction>,
+        waits_for_disk: bool,
+        relay_to: Option<NodeId>,
+    ) -> RequestOutcome {
+        let Some(leader) = relay_to else { return self.run_here(layout, transaction, waits_for_disk).await };
+        match self.run_at(leader, None, layout, transaction, waits_for_disk).await {
+            Ok(outcome) => outcome,
+            Err(RequestError::NotSent(_) | RequestError::Refused(_)) => Err(WriteError::NoCoordinator),
+            Err(RequestError::Unknown(_)) => Err(WriteError::Unknown(UnknownCause::Remote)),
+        }
+    }
+
+    /// Decides a transaction with this node as its leader. If its disk has stalled, it refuses with
+    /// [`WriteError::Overloaded`], unless it `waits_for_disk`.
+    async fn run_here(
+        &self,
+        layout: &Layout,
+        transaction: &Arc<Transaction>,
+        waits_for_disk: bool,
+    ) -> RequestOutcome {
+        let router = &self.router;
+        let shard = transaction.partition.shard();
+        let _turn = self.admit(transaction).await.map_err(|NotAdmitted| WriteError::Contended)?;
+        if write_plan(layout, router.node(), shard).is_err() || !has_write_quorum(router, layout, shard) {
+            return Err(WriteError::NoCoordinator);
+        }
+        if waits_for_disk {
+            // A write that is handed to a stalled lane could take effect long after its client has gone. A sole replica
+            // cannot hand it over to another leader, so it does not wait to be sure of the stall.
+            let late_ms = if router.is_sole(layout, shard) { LATE_COMMIT_MS } else { STALLED_AFTER_MS };
+            let answered = router.shards().lane().wait_if_late(Duration::from_millis(late_ms));
+            timeout(Duration::from_secs(STALL_WAIT_S), answered).await.map_err(|_| WriteError::Overloaded)?;
+        } else if router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays) {
+            return Err(WriteError::Overloaded);
+        }
+        let decided = async {
+            let stopping = || Err(WriteError::Unknown(UnknownCause::Stopping));
+            let answered =
+                enqueue(router, &self.leaders, RequestOrigin::current(), transaction, None, waits_for_disk);
+            match (answered.await.unwrap_or_else(|_| stopping()), &transaction.body) {
+                // The candidates of the leader's own replica were not enough.
+                (Err(WriteError::Contended), TransactionBody::Take(query)) => {
+                    let answered =
+                        self.takes.enqueue(router, &self.leaders, transaction, query, waits_for_disk)?;
+                    answered.await.unwrap_or_else(|_| stopping())
+                }
+                (outcome, _) => outcome,
+            }
+        };
+        let outcome = wait_for_peers(&**router.peers(), Duration::from_secs(WRITE_TIMEOUT_S), decided).await;
+        outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Replicas)))
+    }
+
+    async fn admit(&self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {
+        let cost = || self.leaders.cost(transaction);
+        let requests = || self.router.shards().client_requests();
+        let patience = async {
+            for _ in 0..TRANSACTION_ADMISSION_MS.end / TRANSACTION_ADMISSION_MS.start {
+                sleep(Duration::from_millis(TRANSACTION_ADMISSION_MS.start)).await;
+                if self.batch_gate.is_held(transaction.partition.bucket) {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            admitted = self.admission.enter(current_account(), cost, requests) => admitted,
+            () = patience => Err(NotAdmitted),
+        }
+    }
+
+    async fn ask_in_turn(
+        &self,
+        layout: &Layout,
+        transaction: &Arc<Transaction>,
+        waits_for_disk: bool,
+    ) -> RequestOutcome {
+        let router = &self.router;
+        let shard = transaction.partition.shard();
+        let start = || Coordination::start(router.leaders(layout, shard), &layout.read_set(shard).nodes);
+        let (mut coordination, mut effect) = start();
+        let mut restarts = 0;
+        let mut results = Vec::new();
+        loop {
+            let attempt = match effect {
+                Effect::Ask(node) if node == router.node() => {
+                    let outcome = self.run_here(layout, transaction, waits_for_disk).await;
+                    WriteAttempt::Local(outcome.map(|answered| results = answered))
+                }
+                Effect::Ask(node) => {
+                    match self.run_at(node, router.relay_to(node), layout, transaction, waits_for_disk).await
+                    {
+                        Ok(outcome) => WriteAttempt::Remote(outcome.map(|answered| results = answered)),
+                        Err(error) => WriteAttempt::NoAnswer(error),
+                    }
+                }
+                Effect::Answer(Err(WriteError::Unknown(_))) if !transaction.writes() => {
+                    WriteAttempt::Remote(Err(WriteError::NoCoordinator))
+                }
+                Effect::Answer(outcome) => {
+                    router.counts().written(&outcome);
+                    return outcome.map(|()| results);
+                }
+            };
+            // A leader answers this when it steps down for one that comes before it.
+            let has_yielded = matches!(
+                attempt,
+                WriteAttempt::Local(Err(WriteError::NotHere))
+                    | WriteAttempt::Remote(Err(WriteError::NotHere))
+            );
+            if has_yielded && restarts < LEADER_RESTARTS_MAX {
+                restarts += 1;
+                (coordination, effect) = start();
+            } else {
+                effect = coordination.step(attempt);
+            }
+        }
+    }
+
+    async fn run_at(
+        &self,
+        leader: NodeId,
+        relay: Option<NodeId>,
+        layout: &Layout,
+        transaction: &Transaction,
+        waits_for_disk: bool,
+    ) -> Result<RequestOutcome, RequestError> {
+        let peers = self.router.peers();
+        let node = relay.unwrap_or(leader);
+        let relay_to = relay.map(|_| leader);
+        let call = self.router.calls().begin(peers, node);
+        let version = layout.version().number;
+        let transaction = WireTransaction::of(transaction);
+        let body =
+            Message::Transact { version, call: call.number, waits_for_disk, relay_to, transaction }.encode();
+        let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
+        let answer =
+            peers.request(node, Link::Request, Subsystem::Replication, body.into(), deadline).await?;
+        call.answered();
+        Ok(decode(&answer).unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote))))
+    }
+}
