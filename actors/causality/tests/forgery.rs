@@ -175,8 +175,6 @@ fn check_any_bytes(bytes: &[u8]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
-
     #[test]
     fn no_bytes_make_the_item_decoder_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         check_any_bytes(&bytes);

@@ -77,8 +77,6 @@ fn the_bound_of_an_item_holds_for_the_longest_numbers_too() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1000))]
-
     #[test]
     fn merge_is_commutative_associative_and_idempotent(
         a in arbitrary_item(), b in arbitrary_item(), c in arbitrary_item()

@@ -398,8 +398,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(48))]
-
         #[test]
         fn the_tree_holds_what_was_applied_in_whatever_order(transactions in vec(vec(run(), 1..8), 1..6)) {
             let dir = tempfile::tempdir().unwrap();

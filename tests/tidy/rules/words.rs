@@ -24,13 +24,18 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
     complaints
 }
 
+/// The attributes of tests that `cargo test` leaves to the gate or to the long tier.
+const TIERS: [&str; 2] =
+    ["#[ignore = \"slow: run `.ci/run`\"]", "#[ignore = \"long: run `.ci/run simulator`\"]"];
+
 /// A test that cannot run must not count as passed. `.ci/run` provides what an ignored test needs, and runs it.
 fn skipped_tests(source: &Source) -> Vec<String> {
     let mut complaints = Vec::new();
     let lines: Vec<&str> = source.text.lines().map(str::trim_start).collect();
     for (at, code) in source.code.lines().enumerate() {
         let next = lines.get(at + 1).copied().unwrap_or_default();
-        let names_its_need = lines[at].starts_with("#[ignore = \"needs ") && next.contains("fn ");
+        let has_a_reason = lines[at].starts_with("#[ignore = \"needs ") || TIERS.contains(&lines[at]);
+        let names_its_need = has_a_reason && next.contains("fn ");
         let prints_a_skip = code.contains("println!(")
             && (lines[at].contains("(\"skip") || next.starts_with("\"skip"))
             && !source.path.contains("benches/");

@@ -208,21 +208,17 @@ fn check_case(case: &Case) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
-
     #[test]
     fn every_cluster_stores_as_much_and_moves_as_little_as_can_be(case in case(16)) {
         check_case(&case)?;
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(3))]
-
-    #[test]
-    fn assignments_of_up_to_a_hundred_nodes_are_optimal(case in case(100)) {
-        check_case(&case)?;
-    }
+/// A case is expensive. `proptest!` would let `PROPTEST_CASES` replace the number of cases.
+#[test]
+fn assignments_of_up_to_a_hundred_nodes_are_optimal() {
+    let config = ProptestConfig { source_file: Some(file!()), ..ProptestConfig::with_cases(3) };
+    proptest::test_runner::TestRunner::new(config).run(&case(100), |case| check_case(&case)).unwrap();
 }
 
 mod quota {

@@ -8,6 +8,7 @@ use crate::rows::{Keyspace, RowChange};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use troupe_test_kit::effort::tried;
 
 const CAPACITY: u64 = 16 * SECTOR_BYTES as u64;
 const HEADER: JournalHeader = JournalHeader { environment: 0x7e57, capacity: CAPACITY };
@@ -137,7 +138,7 @@ fn any_one_flipped_bit_of_a_record_is_corrected() {
     };
     let written = records(filled(2));
     assert_eq!(written.len(), 2);
-    for bit in offset_of(1) * 8..offset_of(3) * 8 {
+    for bit in (offset_of(1) * 8..offset_of(3) * 8).step_by(tried(1, 9)) {
         let disk = filled(2);
         disk.flip(bit / 8, 1 << (bit % 8));
         assert_eq!(records(disk), written, "bit {bit}");
@@ -257,8 +258,6 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
-
     /// Every synced record is replayed in order, followed by a prefix of the others.
     #[test]
     fn every_synced_record_survives_any_crash(steps in prop::collection::vec(step(), 1..60)) {

@@ -65,7 +65,7 @@ async fn awkward_keys_come_back() {
 fn any_key_comes_back() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let server = runtime.block_on(Server::start());
-    let config = ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() };
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |(key in "\\PC{1,20}|[\\x00-\\x7f]{1,20}")| {
         runtime.block_on(check(&server, &key));
     });
