@@ -120,10 +120,14 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
     };
     let story = async {
         // The third call is the poll.
-        while arrived(&frozen) != [3, 0] {
+        while arrived(&frozen) != [3, 0] || arrived(&healthy) != [3, 0] {
             tokio::task::yield_now().await;
         }
         frozen[0].freeze(true);
+        // Only the silence is skipped. The probes that follow it use real sockets, and need real time.
+        tokio::time::pause();
+        tokio::time::advance(k2v_client::limits::POLL_SILENCE_MAX).await;
+        tokio::time::resume();
         frozen[1].until_in_flight(1).await;
         let item = frozen[1].store().read("p", "s").unwrap();
         frozen[1].store().write("p", "s", item.last_write(), Some("two".into()));

@@ -53,7 +53,12 @@ async fn a_frozen_server_ends_a_finite_wait_after_the_grace() {
     let lock = Lock::new(&partition, "l");
     let queue = Queue::new(&partition);
     let wait = Duration::from_millis(100);
-    let (held, jobs) = tokio::join!(lock.try_acquire(wait), queue.take(wait, 1));
+    // Nothing more arrives over the sockets, so the rest of the wait needs no real time.
+    let pause = async {
+        server.until_in_flight(2).await;
+        tokio::time::pause();
+    };
+    let (held, jobs, ()) = tokio::join!(lock.try_acquire(wait), queue.take(wait, 1), pause);
     for error in [held.unwrap_err(), jobs.unwrap_err()] {
         let Error::OutcomeUnknown(cause) = error else { panic!("{error:?}") };
         assert!(
