@@ -7,6 +7,7 @@ use troupe_base::ids::{SortKey, WriterId};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::{ItemState, States};
+use troupe_test_kit::effort::tried;
 
 /// Two nodes with production limits, except for the comparison interval.
 fn two_nodes() -> World {
@@ -82,7 +83,7 @@ fn an_item_that_one_replica_knows_to_be_dead_dies_at_the_other() {
 /// can confirm it in place of the third. A tombstone that neither clock covers has to wait.
 #[test]
 fn tombstones_are_collected_while_a_replica_is_away() {
-    for seed in 0..30 {
+    for seed in 0..tried(30, 4) {
         let mut world = World::new(seed, 3, limits());
         let partition = &partitions(1)[0];
         for item in 0..20 {
@@ -165,7 +166,7 @@ fn replicas_that_agree_exchange_a_few_bytes_for_each_comparison() {
 
 #[test]
 fn small_limits_lead_to_the_same_end() {
-    for seed in 0..20 {
+    for seed in 0..tried(20, 3) {
         let mut world = World::new(seed, 3, limits());
         for (number, partition) in partitions(6).iter().enumerate() {
             for item in 0..number * 2 {

@@ -9,6 +9,7 @@ use rand::RngExt;
 use std::collections::BTreeSet;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::Dot;
+use troupe_test_kit::effort::tried;
 
 /// The most layout versions that are live at once.
 const LIVE_VERSIONS_MAX: usize = 4;
@@ -208,7 +209,7 @@ fn seeds(usually: u64) -> u64 {
 
 #[test]
 fn replicas_become_equal_and_promises_are_kept() {
-    for seed in 0..seeds(40) {
+    for seed in 0..seeds(tried(40, 10)) {
         run(seed, 120).unwrap_or_else(|broken| panic!("{broken}"));
     }
 }

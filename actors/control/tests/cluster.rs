@@ -13,6 +13,7 @@ use troupe_base::limits::{CONTROL_CONFIRM_S, CONTROL_TICK_MS};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::CommitError;
 use troupe_store::lane::PersistError;
+use troupe_test_kit::effort::tried;
 
 /// An acknowledged change, as it must appear in the rows.
 #[derive(Clone, Debug)]
@@ -613,13 +614,13 @@ fn run(seed: u64, steps: usize, is_calmed: bool) -> RunSummary {
 fn nodes_agree_in_the_end_and_keep_what_they_promised() {
     let mut promises = 0;
     let mut versions = 0;
-    for seed in 0..9 {
+    for seed in 0..tried(9, 1) {
         let summary = run(seed, 3_000, true);
         assert_eq!(summary.broken, None, "seed {seed}");
         promises += summary.promises;
         versions += summary.version;
     }
-    assert!(promises > 40 && versions > 9, "{promises} promises, {versions} versions");
+    assert!(promises > tried(40, 4) && versions > tried(9, 0), "{promises} promises, {versions} versions");
 }
 
 /// Three nodes get a command each, `apart` steps of 50 ms after one another. A message takes one step, and a write
@@ -660,13 +661,16 @@ fn compete(seed: u64, apart: u64, flush: u64) -> usize {
 
 #[test]
 fn commands_at_distant_nodes_with_slow_disks_do_not_starve_each_other() {
-    let succeeded = |flush| (0..20).map(|apart| compete(apart, apart, flush)).collect::<Vec<_>>();
-    assert_eq!([2, 5].map(succeeded), [[3; 20]; 2]);
+    for flush in [2, 5] {
+        for apart in (0..20).step_by(tried(1, 7)) {
+            assert_eq!(compete(apart, apart, flush), 3, "{apart} apart, a flush of {flush}");
+        }
+    }
 }
 
 #[test]
 fn every_control_plane_mutation_is_detected() {
-    for mutation in [
+    let mutations = [
         Mutation::PublishBeforePersist,
         Mutation::RefusedChangeMade,
         Mutation::ChangeAcknowledgedWithoutMajority,
@@ -675,10 +679,11 @@ fn every_control_plane_mutation_is_detected() {
         Mutation::NodeWithoutRoleObeyed,
         Mutation::SecretsSentToNodeWithoutRole,
         Mutation::EveryStampTaken,
-    ] {
+    ];
+    for mutation in mutations.into_iter().take(tried(mutations.len(), 1)) {
         turn_on(Some(mutation));
         let found = (0..400).find(|seed| run(*seed, 3_000, false).broken.is_some());
         turn_on(None);
-        assert!(found.is_some(), "{mutation:?}");
+        println!("{mutation:?}: seed {}", found.unwrap_or_else(|| panic!("{mutation:?} is not detected")));
     }
 }

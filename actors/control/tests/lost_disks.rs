@@ -5,6 +5,7 @@ use super::cluster::{Cluster, is_kept};
 use super::*;
 use troupe_base::limits::CUT_OFF_AFTER_MS;
 use troupe_base::mutation::{Mutation, turn_on};
+use troupe_test_kit::effort::tried;
 
 const CHANGES: usize = 8;
 
@@ -46,7 +47,7 @@ fn serving_and_wrong(seed: u64, nodes: u8) -> (usize, usize) {
 
 #[test]
 fn a_serving_node_has_every_confirmed_change_despite_a_partition_and_a_lost_disk() {
-    for seed in 0..3 {
+    for seed in 0..tried(3, 1) {
         assert_eq!(serving_and_wrong(seed, 3), (0, 0), "seed {seed}: the only intact node is behind");
         assert_eq!(serving_and_wrong(seed, 5), (4, 0), "seed {seed}: two others know it");
     }

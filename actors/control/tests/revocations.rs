@@ -86,6 +86,7 @@ fn a_time_in_the_future_applies_to_no_other_prefix_after_a_flood_and_a_restore()
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_request_learns_that_a_revocation_may_have_passed_through_the_slots_unseen() {
     let slots_max = usize::from(KEY_REVOCATIONS_MAX);
     let old = |serial: u16| Revocation { serial: serial.into(), ..revocation(&format!("old {serial}"), 0) };

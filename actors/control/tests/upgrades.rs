@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::mutation::{Mutation, turn_on};
+use troupe_test_kit::effort::tried;
 
 const NEW: FormatRange = OLD.next();
 const FINALIZE: Command = Command::FinalizeUpgrade { version: NEW.newest };
@@ -63,18 +64,20 @@ fn run(seed: u64) -> Result<bool, String> {
 
 #[test]
 fn a_node_can_go_back_until_the_upgrade_is_finalised_and_never_meets_a_newer_format() {
+    let seeds = tried(12, 2);
     let activated =
-        (0..12).filter(|seed| run(*seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"))).count();
-    assert!((1..12).contains(&activated), "{activated} upgrades ended amid the faults");
+        (0..seeds).filter(|seed| run(*seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"))).count();
+    assert!((1..seeds).contains(&(activated as u64)), "{activated} upgrades ended amid the faults");
 }
 
 #[test]
 fn a_version_that_rises_too_early_is_detected() {
-    for mutation in [Mutation::StoreRaisedByTheProgram, Mutation::FormatActivatedWithoutAllNodes] {
+    let mutations = [Mutation::StoreRaisedByTheProgram, Mutation::FormatActivatedWithoutAllNodes];
+    for mutation in mutations.into_iter().take(tried(mutations.len(), 1)) {
         turn_on(Some(mutation));
         let found = (0..200).find(|seed| run(*seed).is_err());
         turn_on(None);
-        assert!(found.is_some(), "{mutation:?}");
+        println!("{mutation:?}: seed {}", found.unwrap_or_else(|| panic!("{mutation:?} is not detected")));
     }
 }
 

@@ -37,9 +37,13 @@ impl Replica {
     }
 
     fn write(&mut self, key: &str) {
+        self.write_at(NOW, key);
+    }
+
+    fn write_at(&mut self, now: WallMs, key: &str) {
         let stored = self.rows.get(key).map(|stored| stored.item.clone());
         let context = stored.as_ref().map_or(Context::empty(), Item::token_context);
-        let effects = self.core.feed(NOW, write(0, key, &context, b"v", stored.as_ref()));
+        let effects = self.core.feed(now, write(0, key, &context, b"v", stored.as_ref()));
         self.commit(effects);
     }
 
@@ -181,8 +185,9 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
     replica.write("a");
     let mut image = replica.clone();
     // Past the watermark of the image.
-    for _ in 0..troupe_base::limits::WATERMARK_STEP_MS + 2 {
-        replica.write("lost");
+    let watermark = WallMs(NOW.0 + troupe_base::limits::WATERMARK_STEP_MS);
+    for _ in 0..3 {
+        replica.write_at(watermark, "lost");
     }
     let marker = replica.marker();
     image.restart(2);

@@ -7,6 +7,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ClusterId;
+use troupe_test_kit::effort::tried;
 use troupe_transport::{AddrSource, KnownAddr, Link, NotSent, PeerAddr, Subsystem, Transport};
 
 fn any_node_at(addr: &str) -> PeerAddr {
@@ -226,7 +227,7 @@ async fn ask_all_the_time(node: &TcpNode, peer: &TcpNode) -> u32 {
 
 #[tokio::test]
 async fn no_request_is_lost_because_two_nodes_connected_to_each_other_at_once() {
-    for _ in 0..10 {
+    for _ in 0..tried(10, 2) {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let addrs = listeners.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
         let mut numbers = 1..;

@@ -6,6 +6,7 @@ use super::world::World;
 use crate::{BackupError, BackupTime, PartitionFilter};
 use std::time::Duration;
 use tokio::time::timeout;
+use troupe_test_kit::effort::tried;
 
 const SEEDS: u64 = 30;
 
@@ -75,10 +76,12 @@ async fn work(world: &World, lifetime: Duration) {
 #[tokio::test(start_paused = true)]
 async fn every_backup_restores_a_state_of_its_time_with_whole_batches() {
     let mut checked = 0;
-    for seed in 0..std::env::var("TROUPE_TEST_BACKUP_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap()) {
+    let seeds =
+        std::env::var("TROUPE_TEST_BACKUP_SEEDS").map_or(tried(SEEDS, 4), |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds {
         checked += run(seed, None).await.unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
     }
-    assert!(checked > 3 * SEEDS as usize, "only {checked} backups were completed");
+    assert!(checked > 3 * seeds as usize, "only {checked} backups were completed");
 }
 
 #[tokio::test(start_paused = true)]

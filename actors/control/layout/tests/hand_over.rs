@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::ShardIndex;
 use troupe_base::mutation::{Mutation, turn_on};
+use troupe_test_kit::effort::tried;
 
 const NODES: u8 = 6;
 
@@ -200,14 +201,15 @@ fn fewer_copies() -> Vec<Arc<LayoutVersion>> {
 
 #[test]
 fn what_was_acknowledged_stays_readable_while_layouts_follow_each_other() {
-    for versions in [two_changes(), there_and_back(), even_numbers(), fewer_copies()] {
+    let histories = [two_changes, there_and_back, even_numbers, fewer_copies];
+    for versions in histories.iter().take(tried(histories.len(), 1)).map(|history| history()) {
         let mut taken_over = 0;
-        for seed in 0..15 {
+        for seed in 0..tried(15, 2) {
             let (broken, oldest_live) = run(&versions, seed, 600);
             assert_eq!(broken, None, "seed {seed}");
             taken_over += u64::from(oldest_live > 1);
         }
-        assert!(taken_over > 3, "hand-overs have to end for this test to see them: {taken_over}");
+        assert!(taken_over > tried(3, 0), "hand-overs have to end for this test to see them: {taken_over}");
     }
 }
 

@@ -3,8 +3,8 @@
 use crate::cluster::Cluster;
 use troupe_test_kit::effort::tried;
 
-/// The steps that a short test run leaves out. Each step makes a search about three times as long.
-pub(crate) const STEPS_LEFT_OUT: usize = 2;
+/// The depth of a short test run. Each step makes a search about three times as long.
+const STEPS_OF_A_SHORT_RUN: usize = 5;
 
 /// One step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,10 +49,10 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// Adjusts the depth: `EXHAUSTIVE_STEPS=n` adds n steps, and a short test run leaves some out.
+    /// Adjusts the depth: `EXHAUSTIVE_STEPS=n` adds n steps, and a short test run has fewer.
     pub(crate) fn scaled(self) -> Bounds {
         let more: Option<usize> = std::env::var("EXHAUSTIVE_STEPS").ok().and_then(|steps| steps.parse().ok());
-        Bounds { steps: self.steps + more.unwrap_or(0) - tried(0, STEPS_LEFT_OUT), ..self }
+        Bounds { steps: tried(self.steps, STEPS_OF_A_SHORT_RUN) + more.unwrap_or(0), ..self }
     }
 }
 

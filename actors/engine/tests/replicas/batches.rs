@@ -19,6 +19,7 @@ use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_shard::ItemWrite;
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{Cluster, partition, texts};
+use troupe_test_kit::effort::tried;
 
 const SEEDS: u64 = 4;
 
@@ -137,13 +138,14 @@ impl Run {
 #[test]
 fn the_queries_of_a_partition_show_whole_batches_and_never_an_older_one() {
     for (replicas, seed) in
-        [1, 2, 3].into_iter().flat_map(|replicas| (0..SEEDS).map(move |seed| (replicas, seed)))
+        tried(1..=3, 3..=3).flat_map(|replicas| (0..tried(SEEDS, 1)).map(move |seed| (replicas, seed)))
     {
         assert_eq!(run(replicas, seed, None), BTreeSet::new(), "{replicas} replicas, seed {seed}");
     }
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn mutations_of_range_reads_are_detected() {
     for (mutation, promise) in
         [(Mutation::DifferencesFetchedFromALaterSnapshot, WHOLE), (Mutation::ShortPageContinued, WHOLE)]

@@ -9,6 +9,7 @@ use troupe_base::limits::{LINK_TICK_MS, PING_INTERVAL_BUSY_MS, PING_TIMEOUT_MS};
 use troupe_causality::Context;
 use troupe_shard::Condition;
 use troupe_test_engines::Cluster;
+use troupe_test_kit::effort::tried;
 
 /// The longest time until the transport gives up a link on which a request waits. Both of its timers may be a tick late.
 const LINK_LOST_AFTER: Duration =
@@ -48,7 +49,8 @@ async fn longest_gap_at(cluster: &Cluster, node: usize) -> Duration {
 
 #[test]
 fn no_client_goes_five_seconds_without_success_when_a_replica_hangs() {
-    for (hung, hangs_after_ms) in (0..3).flat_map(|hung| [(hung, 3), (hung, 7), (hung, 70)]) {
+    let hangs = (0..3).flat_map(|hung| [(hung, 3), (hung, 7), (hung, 70)]);
+    for (hung, hangs_after_ms) in hangs.take(tried(usize::MAX, 1)) {
         let gaps = simulate(3, None, async move |cluster| {
             for (from, to) in
                 cluster.nodes.iter().flat_map(|from| cluster.nodes.iter().map(move |to| (from, to)))

@@ -115,6 +115,7 @@ fn stored_after_a_death(is_leader: bool, after_ms: u64, mutation: Option<Mutatio
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn the_transaction_of_a_dead_node_is_stored_before_the_next_hold_succeeds() {
     for (is_leader, after_ms) in [(true, 10), (true, 150), (false, 10), (false, 150)] {
         assert_eq!(stored_after_a_death(is_leader, after_ms, None), (true, true), "{is_leader} {after_ms}");

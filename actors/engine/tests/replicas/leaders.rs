@@ -10,13 +10,14 @@ use troupe_quorum::message::Message;
 use troupe_quorum::message::transaction::{ItemAction, RequestOutcome};
 use troupe_shard::{Lineage, ProposalId, RegisterBallot, RegisterRequest, WriteError};
 use troupe_test_engines::{Cluster, PATIENCE, partition};
+use troupe_test_kit::effort::tried;
 use troupe_transport::{Link, Subsystem, Transport};
 
 /// The time of a flush and the delays of messages in milliseconds. Nodes go to three sites in turn, and the sum of the
 /// numbers of two sites selects the delay.
 type DisksAndLinks = (u64, [u64; 4]);
 
-/// Each with the percentage of a transaction at which the change comes.
+/// Each with the percentage of a transaction at which the change comes. A short test run tries the first.
 const RUNS: [(DisksAndLinks, u32); 4] =
     [((80, [1; 4]), 35), ((250, [1; 4]), 70), ((20, [50; 4]), 0), ((1, [1, 5, 50, 55]), 50)];
 
@@ -117,7 +118,7 @@ async fn play(
 
 /// The runs of `change` that break a promise.
 fn broken(change: Change) -> Vec<String> {
-    let broken = RUNS.into_iter().filter_map(|(condition, percent)| {
+    let broken = RUNS.into_iter().take(tried(RUNS.len(), 1)).filter_map(|(condition, percent)| {
         let observed =
             simulate(3, None, async move |cluster| play(cluster, condition, change, percent).await);
         let Observed { calm, gap, unknown, settled } = observed;

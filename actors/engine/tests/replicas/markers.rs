@@ -84,6 +84,7 @@ fn a_client_that_keeps_polling_never_loses_its_marker() {
 
 /// The replica that was away has no pair in the marker, whose other pairs are as old as the last write.
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
     let outcome = |mutation| {
         simulate_with_limits(3, limits(), mutation, async |cluster| {
@@ -103,6 +104,7 @@ fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_watch_that_stayed_connected_resumes_without_a_reset() {
     let resets = |mutation| {
         beside_a_collection(mutation, async |cluster, end| {

@@ -2,6 +2,7 @@
 //! (each job is taken once) and liveness (no outcome is unknown, and no client waits long).
 
 use crate::conditional::{Leading, transaction, write_if};
+use crate::seeded::seeds;
 use actix::prelude::System;
 use futures_util::future::{join, join_all, join3};
 use rand::rngs::StdRng;
@@ -18,6 +19,7 @@ use troupe_quorum::message::transaction::{TakeKind, TakeQuery, TransactionBody};
 use troupe_shard::{Condition, ShardLimits, WriteError};
 use troupe_store::range::KeyRange;
 use troupe_test_engines::Cluster;
+use troupe_test_kit::effort::tried;
 
 /// The seeds of each condition, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 3;
@@ -246,7 +248,7 @@ pub(crate) async fn take(cluster: &Cluster, node: usize) -> Result<Vec<String>, 
 
 #[test]
 fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
-    let seeds = std::env::var("TROUPE_SIM_SHELL_SEEDS").map_or(SEEDS, |text| text.parse().expect("a number"));
+    let seeds = seeds(SEEDS);
     let troubles = [
         Trouble::SlowDisks,
         Trouble::SlowNode,
@@ -254,6 +256,7 @@ fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
         Trouble::StalledFollower,
         Trouble::CutLink,
     ];
+    let troubles = tried(troubles.to_vec(), vec![Trouble::StalledLeader]);
     let runs = troubles.into_iter().flat_map(|trouble| (0..seeds).map(move |seed| run(trouble, seed, None)));
     let broken: Vec<String> = runs.filter_map(Result::err).collect();
     assert!(broken.is_empty(), "{broken:#?}");
@@ -261,11 +264,12 @@ fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
 
 #[test]
 fn every_mutation_of_takes_and_of_leaders_is_caught() {
-    for (mutation, trouble, promise) in [
+    let mutations = [
         (Mutation::TakeTrustsItsCandidates, Trouble::SlowNode, "no job is"),
         (Mutation::StalledLeaderStays, Trouble::StalledLeader, "no outcome is unknown"),
         (Mutation::OutbidLeaderGivesUp, Trouble::CutLink, "no outcome is unknown"),
-    ] {
+    ];
+    for (mutation, trouble, promise) in mutations.into_iter().take(tried(mutations.len(), 1)) {
         let is_caught =
             |seed| run(trouble, seed, Some(mutation)).is_err_and(|broken| broken.starts_with(promise));
         assert!((0..20).any(is_caught), "{mutation:?}");
@@ -273,6 +277,7 @@ fn every_mutation_of_takes_and_of_leaders_is_caught() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn nothing_is_proposed_for_a_client_that_has_gone() {
     let is_written = |mutation, through_gateway: bool| {
         simulate(3, mutation, async move |cluster| {

@@ -69,6 +69,7 @@ fn holds_only_without(mutation: Mutation, story: impl AsyncFn() -> bool) -> bool
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_write_quorum_holds_what_a_range_read_returns() {
     for (copies, write_quorum) in [(2, 2), (3, 2), (4, 3), (5, 3)] {
         let is_held = holds_only_without(Mutation::PageReturnedBeforeTheRepair, async || {
@@ -83,6 +84,7 @@ fn a_write_quorum_holds_what_a_range_read_returns() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn the_next_layout_version_holds_what_a_range_read_returns() {
     assert!(holds_only_without(Mutation::PageNotSentToTheNextVersion, async || {
         // The first three nodes hand everything over to the last three.
@@ -121,6 +123,7 @@ fn a_value_that_a_listing_lacks_does_not_return_from_a_replica_that_it_did_not_r
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn replicas_that_differ_in_more_keys_than_a_page_holds_are_read() {
     with_cluster(async |cluster| {
         cluster.sever(2);

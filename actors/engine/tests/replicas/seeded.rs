@@ -18,6 +18,7 @@ use troupe_causality::Context;
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{Cluster, partition, texts};
+use troupe_test_kit::effort::tried;
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_transport::{Link, LinkState, NotSent, OnOutcome, Subsystem, Transport};
 
@@ -35,9 +36,15 @@ const FAULTS: usize = 12;
 /// The virtual seconds that anti-entropy may take to make the replicas equal after the last fault.
 const CONVERGENCE_SECONDS_MAX: usize = 900;
 
+/// How many seeds to try: `TROUPE_SIM_SHELL_SEEDS`, or else `whole` in a whole test run and one in a short one.
+pub(crate) fn seeds(whole: u64) -> u64 {
+    std::env::var("TROUPE_SIM_SHELL_SEEDS").map_or(tried(whole, 1), |text| text.parse().expect("a number"))
+}
+
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_seed_gives_the_same_run_of_the_real_shells() {
-    let seeds = std::env::var("TROUPE_SIM_SHELL_SEEDS").map_or(SEEDS, |text| text.parse().expect("a number"));
+    let seeds = seeds(SEEDS);
     let mut hashes = BTreeSet::new();
     for seed in 0..seeds {
         let first = run(seed);

@@ -249,6 +249,7 @@ fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
     let sees_half = |replicas, mutation| {
         simulate(replicas, mutation, async |cluster| {

@@ -58,6 +58,7 @@ impl fmt::Display for Coverage {
 }
 
 #[test]
+#[ignore = "long: run `.ci/run simulator`"]
 fn a_simulator_that_loses_a_fault_fails_the_coverage_check() {
     let situation = Situation::CrashDuringHandOver;
     let reaches = |seed, shape: &Shape| {

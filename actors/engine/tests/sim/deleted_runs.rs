@@ -14,12 +14,12 @@ fn shape() -> Shape {
 
 #[test]
 fn listings_that_skip_tombstones_keep_every_promise() {
-    (0..tried(300, 20)).for_each(|seed| _ = check(NODE, seed, &shape()));
+    (0..tried(300, 4)).for_each(|seed| _ = check(NODE, seed, &shape()));
 }
 
 #[test]
 fn listings_that_omit_tombstones_keep_every_promise_of_a_cluster() {
-    (0..tried(60, 3)).for_each(|seed| _ = check(CLUSTER, seed, &shape()));
+    (0..tried(60, 1)).for_each(|seed| _ = check(CLUSTER, seed, &shape()));
 }
 
 #[test]
@@ -29,6 +29,7 @@ fn a_value_that_is_left_in_a_run_is_caught() {
 }
 
 #[test]
+#[ignore = "long: run `.ci/run simulator`"]
 fn an_omitted_tombstone_that_is_taken_for_no_row_is_caught() {
     let caught = (Mutation::OmittedTombstoneTakenForNoRow, &[JOINED][..]);
     assert_eq!(catch(CLUSTER, caught, 5, MUTATION_SEEDS_MAX, &shape()), None);

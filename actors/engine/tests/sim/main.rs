@@ -3,7 +3,8 @@
 //!
 //! The same seed gives the same run, to the last message. A failure prints its seed and the command that replays it (`replay.rs`).
 //!
-//! `TROUPE_SIM_SECONDS` is the time budget for fresh seeds. A debug build tries fewer fixed seeds and mutations: see `tests/kit/effort.rs`.
+//! `TROUPE_SIM_SECONDS` is the time budget for fresh seeds. A short test run tries a sample of the fixed seeds and mutations: see
+//! `tests/kit/effort.rs`.
 
 mod bank;
 mod cluster;
@@ -37,8 +38,8 @@ mod tree;
 use coverage::Coverage;
 use minimise::minimise;
 use mutations::{
-    OF_A_CLUSTER, OF_A_NODE, OF_CONDITIONAL_WRITES, RARE_IN_A_CLUSTER, SLOW_IN_A_CLUSTER, SLOW_IN_A_NODE,
-    SLOW_IN_CONDITIONAL_WRITES, shape_of_rare,
+    OF_A_CLUSTER, OF_A_NODE, OF_CONDITIONAL_WRITES, QUICK_IN_A_CLUSTER, QUICK_IN_CONDITIONAL_WRITES,
+    RARE_IN_A_CLUSTER, SLOW_IN_A_CLUSTER, SLOW_IN_A_NODE, SLOW_IN_CONDITIONAL_WRITES, shape_of_rare,
 };
 use shape::Shape;
 use simulation::{CLUSTER, CONDITIONAL, NODE, Outcome, Simulation};
@@ -50,9 +51,9 @@ use troupe_base::mutation::Mutation;
 use troupe_test_kit::effort::tried;
 
 /// The number of fixed seeds in a whole and in a short test run. A run of a cluster takes longer than a run of one node.
-const FIXED_SEEDS: [u64; 2] = [1_000, 50];
-const FIXED_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 10];
-const FIXED_SEEDS_OF_CONDITIONAL_WRITES: [u64; 2] = [100, 6];
+const FIXED_SEEDS: [u64; 2] = [1_000, 4];
+const FIXED_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 1];
+const FIXED_SEEDS_OF_CONDITIONAL_WRITES: [u64; 2] = [100, 1];
 
 /// A whole series goes on to this multiple of its length, until it has reached every situation.
 const SERIES_EXTENSION_MAX: u64 = 10;
@@ -112,7 +113,7 @@ const KEPT_SEEDS_OF_ANY_FACTOR: [u64; 2] = [
 ];
 
 /// For this many fixed seeds the second run also records its trace as text, which must not change the run.
-const RECORDED_SEEDS: [u64; 2] = [20, 5];
+const RECORDED_SEEDS: [u64; 2] = [20, 3];
 
 /// Seeds within which each mutation must be caught.
 const MUTATION_SEEDS_MAX: u64 = 100_000;
@@ -191,6 +192,7 @@ fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
 }
 
 #[test]
+#[ignore = "long: run `.ci/run simulator`"]
 fn the_fixed_seeds_take_the_shortcuts_of_polls_and_comparisons() {
     let mut missing =
         vec!["signals prove a change", "reported hashes stand for a read", "one hash shows equal shards"];
@@ -207,27 +209,32 @@ fn the_fixed_seeds_take_the_shortcuts_of_polls_and_comparisons() {
 #[test]
 fn the_seeds_that_found_a_bug_keep_every_promise() {
     check(NODE, KEPT_SEED_OF_A_NODE, &Shape::whole());
-    KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
-    KEPT_SEEDS_OF_ANY_FACTOR.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::whole()));
+    let seeds = tried(&KEPT_SEEDS_OF_A_CLUSTER[..], &[]);
+    seeds.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
+    let seeds = tried(&KEPT_SEEDS_OF_ANY_FACTOR[..], &KEPT_SEEDS_OF_ANY_FACTOR[..1]);
+    seeds.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::whole()));
 }
 
 #[test]
-fn fresh_seeds_keep_every_promise() {
+#[ignore = "long: run `.ci/run simulator`"]
+fn fresh_seeds_keep_every_promise_of_one_node() {
     try_fresh_seeds(NODE);
 }
 
 #[test]
+#[ignore = "long: run `.ci/run simulator`"]
 fn fresh_seeds_keep_every_promise_of_a_cluster() {
     try_fresh_seeds(CLUSTER);
 }
 
 #[test]
+#[ignore = "long: run `.ci/run simulator`"]
 fn fresh_seeds_keep_every_promise_of_conditional_writes() {
     try_fresh_seeds(CONDITIONAL);
 }
 
 /// Starts no run after the time budget is spent. The first seed is printed first, in case a run hangs. It is new each time only
-/// if `TROUPE_SIM_SECONDS` is set, so that a plain `cargo test` repeats.
+/// if `TROUPE_SIM_SECONDS` is set, so that a run without it repeats.
 fn try_fresh_seeds(simulation: Simulation) {
     let seconds = setting("TROUPE_SIM_SECONDS");
     let time = Duration::from_secs(seconds.unwrap_or(FRESH_SECONDS_DEFAULT));
@@ -252,35 +259,43 @@ fn every_mutation_is_caught() {
 
 #[test]
 fn every_mutation_of_replicas_is_caught() {
-    check_all_caught(CLUSTER, OF_A_CLUSTER, RARE_IN_A_CLUSTER, SLOW_IN_A_CLUSTER);
+    check_all_caught(
+        CLUSTER,
+        &sample(OF_A_CLUSTER, QUICK_IN_A_CLUSTER),
+        RARE_IN_A_CLUSTER,
+        SLOW_IN_A_CLUSTER,
+    );
 }
 
 #[test]
 fn every_mutation_of_conditional_writes_is_caught() {
-    check_all_caught(CONDITIONAL, OF_CONDITIONAL_WRITES, &[], SLOW_IN_CONDITIONAL_WRITES);
+    let mutations = sample(OF_CONDITIONAL_WRITES, QUICK_IN_CONDITIONAL_WRITES);
+    check_all_caught(CONDITIONAL, &mutations, &[], SLOW_IN_CONDITIONAL_WRITES);
 }
 
 /// A mutation, and the invariants of which it must break one.
 pub(crate) type Caught = (Mutation, &'static [&'static str]);
 
-/// `rare` and `slow` hold the first seed to try for some mutations. A short test run skips the rare ones, because any
-/// change of the simulator may move the seed far away.
+/// All of `mutations` in a whole test run, and only the `quick` ones in a short one.
+fn sample(mutations: &[Caught], quick: &[Mutation]) -> Vec<Caught> {
+    mutations.iter().filter(|(mutation, _)| tried(true, quick.contains(mutation))).copied().collect()
+}
+
+/// `rare` and `slow` hold the first seed to try for some mutations.
 fn check_all_caught(
     simulation: Simulation,
     mutations: &[Caught],
     rare: &[(Mutation, u64)],
     slow: &[(Mutation, u64)],
 ) {
-    let is_rare = |(mutation, _): &&Caught| rare.iter().any(|(rare, _)| rare == mutation);
-    let mutations: Vec<Caught> =
-        mutations.iter().filter(|caught| tried(true, !is_rare(caught))).copied().collect();
+    let is_rare = |(mutation, _): &Caught| rare.iter().any(|(rare, _)| rare == mutation);
     let seeds_max = setting("TROUPE_SIM_MUTATION_SEEDS").unwrap_or(MUTATION_SEEDS_MAX);
     // A mutation is switched on per thread.
     let missed: Vec<String> = std::thread::scope(|scope| {
         let search = |caught: Caught| {
             let first =
                 rare.iter().chain(slow).find(|(mutation, _)| *mutation == caught.0).map(|(_, seed)| *seed);
-            let shape = if is_rare(&&caught) { shape_of_rare(caught.0) } else { Shape::whole() };
+            let shape = if is_rare(&caught) { shape_of_rare(caught.0) } else { Shape::whole() };
             scope.spawn(move || catch(simulation, caught, first.unwrap_or(0), seeds_max, &shape))
         };
         let searches: Vec<_> = mutations.iter().map(|mutation| search(*mutation)).collect();
@@ -317,6 +332,7 @@ fn catch(
 }
 
 #[test]
+#[ignore = "long: run `.ci/run simulator`"]
 fn a_run_that_breaks_an_invariant_is_shrunk_to_a_short_one() {
     let mutation = Some(Mutation::PageCursorOffByOne);
     let found = minimise(NODE, 0, mutation, Shape::whole()).expect("the seed breaks an invariant");

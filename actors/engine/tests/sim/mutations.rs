@@ -73,6 +73,10 @@ pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
     (Mutation::RefusedChangeMade, 11),
     (Mutation::CountersOutsideTheTransaction, 17),
     (Mutation::AcknowledgedBeforeTheSync, 71),
+    (Mutation::BatchSplitOverTransactions, 4),
+    (Mutation::ReplayStopsOneRecordEarly, 4),
+    (Mutation::JournalReusedBeforeTheCheckpoint, 4),
+    (Mutation::OldTableHidesNewerTree, 5),
 ];
 
 /// Mutations that take hundreds of runs of a cluster to catch, each with a seed that catches it.
@@ -89,13 +93,20 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::UnknownTombstoneDropped, 473),
 ];
 
-/// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
-/// short test run: if the seed moves, the next one is near.
+/// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::MissingRowsVouchedFor, 183),
     (Mutation::OwnClockLeftOutOfMerges, 23),
     (Mutation::RepairedOnAReadQuorum, 59),
     (Mutation::TokenOfAnotherItemAccepted, 12),
+];
+
+/// Mutations that nearly every run of a cluster catches. A short test run tries only these.
+pub(crate) const QUICK_IN_A_CLUSTER: &[Mutation] = &[
+    Mutation::OverlayIgnored,
+    Mutation::ItemFromOneReplica,
+    Mutation::MergeSentAsDelta,
+    Mutation::MergeReplaces,
 ];
 
 /// The shape of the runs that the seed of a rare mutation belongs to.
@@ -218,6 +229,9 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
     (Mutation::TakeTrustsItsCandidates, &[of_a_cluster::serial::SERIAL]),
     (Mutation::TakeMissesNewItems, &[of_a_cluster::serial::SERIAL]),
 ];
+
+/// Those of them that a short test run tries.
+pub(crate) const QUICK_IN_CONDITIONAL_WRITES: &[Mutation] = &[Mutation::IdEvaluatedTwiceInAGroup];
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[

@@ -7,7 +7,7 @@ use crate::simulation::{CLUSTER, CONDITIONAL, Simulation};
 use troupe_test_kit::effort::tried;
 
 /// Seeds for each condition, in a whole and in a short test run.
-const SEEDS: [u64; 2] = [40, 2];
+const SEEDS: [u64; 2] = [40, 1];
 
 /// The round trips between three sites, by the sum of their numbers. Nodes go to the sites in turn.
 const TRIANGLE_US: [u64; 4] = [0, 10_000, 100_000, 110_000];
@@ -76,16 +76,18 @@ impl StandingCondition {
 
 #[test]
 fn a_cluster_keeps_every_promise_under_each_standing_condition() {
-    check_each(CLUSTER);
+    check_each(CLUSTER, StandingCondition::Distant);
 }
 
 #[test]
 fn conditional_writes_keep_every_promise_under_each_standing_condition() {
-    check_each(CONDITIONAL);
+    check_each(CONDITIONAL, StandingCondition::WrongClock);
 }
 
-fn check_each(simulation: Simulation) {
-    for (number, standing) in (0..).zip(StandingCondition::ALL) {
+/// A short test run tries only the condition `sampled`.
+fn check_each(simulation: Simulation, sampled: StandingCondition) {
+    let conditions = (0..).zip(StandingCondition::ALL);
+    for (number, standing) in conditions.filter(|(_, standing)| tried(true, *standing == sampled)) {
         let shape = Shape { standing, ..Shape::whole() };
         let seeds = (0..tried(SEEDS[0], SEEDS[1])).map(|step| number + 5 * step);
         seeds.for_each(|seed| _ = check(simulation, seed, &shape));

@@ -1,9 +1,15 @@
 use super::world::World;
 use troupe_base::mutation::{Mutation, turn_on};
+use troupe_test_kit::effort::tried;
 
 const EVENTS: usize = 1500;
-const SEEDS: u64 = 2000;
 const MUTATION_SEEDS_MAX: u64 = 20_000;
+
+/// The number of seeds in a whole and in a short test run.
+const SEEDS: [u64; 2] = [2_000, 40];
+
+/// Mutations that take more than 50 seeds to catch. A short test run leaves them out.
+const RARE: [Mutation; 2] = [Mutation::AskingSinceTheLastStart, Mutation::NewIncarnationNotAnnounced];
 
 /// Runs a cluster. Returns the number of lost disks, or the broken promise.
 fn run(seed: u64) -> Result<usize, (String, Vec<String>)> {
@@ -15,13 +21,13 @@ fn run(seed: u64) -> Result<usize, (String, Vec<String>)> {
 #[test]
 fn a_node_that_lost_data_never_votes_and_every_node_recovers() {
     let mut disks_lost = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..tried(SEEDS[0], SEEDS[1]) {
         match run(seed) {
             Ok(lost) => disks_lost += lost,
             Err((broken, history)) => panic!("seed {seed}: {broken}\n{}", history.join("\n")),
         }
     }
-    assert!(disks_lost > 500, "the runs lose disks: {disks_lost}");
+    assert!(disks_lost > tried(500, 5), "the runs lose disks: {disks_lost}");
 }
 
 #[test]
@@ -35,7 +41,9 @@ fn every_mutation_of_data_loss_detection_is_caught() {
                 found.is_none().then_some(mutation)
             })
         };
-        let searches: Vec<_> = Mutation::OF_INCARNATIONS.iter().map(|mutation| search(*mutation)).collect();
+        let mutations =
+            Mutation::OF_INCARNATIONS.iter().filter(|mutation| tried(true, !RARE.contains(mutation)));
+        let searches: Vec<_> = mutations.map(|mutation| search(*mutation)).collect();
         searches.into_iter().filter_map(|search| search.join().unwrap()).collect::<Vec<_>>()
     });
     assert!(missed.is_empty(), "not found within {MUTATION_SEEDS_MAX} seeds: {missed:?}");

@@ -28,8 +28,8 @@ use troupe_store::{Store, Write};
 use troupe_test_kit::effort::tried;
 use troupe_test_kit::model::{Model, options};
 
-/// For optimised and unoptimised builds.
-const IMAGES_DEFAULT: [usize; 2] = [10_000, 2_000];
+/// In a whole and in a short test run.
+const IMAGES_DEFAULT: [usize; 2] = [10_000, 300];
 
 /// Each mutation must be detected within this many images.
 const MUTATION_IMAGES_MAX: usize = 3_000;
@@ -247,12 +247,13 @@ fn whatever_a_crash_leaves_every_acknowledged_group_is_there() {
 
 #[test]
 fn mutations_of_the_journal_are_detected() {
-    for mutation in [
+    let mutations = [
+        Mutation::ReplayStopsOneRecordEarly,
         Mutation::AcknowledgedBeforeTheSync,
         Mutation::JournalReusedBeforeTheCheckpoint,
-        Mutation::ReplayStopsOneRecordEarly,
         Mutation::ReplayTrustsThePageCache,
-    ] {
+    ];
+    for mutation in mutations.into_iter().take(tried(mutations.len(), 1)) {
         let found = std::thread::spawn(move || {
             turn_on(Some(mutation));
             run_scenarios(7 << 32, MUTATION_IMAGES_MAX);

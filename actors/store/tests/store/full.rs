@@ -68,6 +68,7 @@ fn open(dir: &Path, options: &LmdbOptions) -> NodeStore {
 
 /// Regression: such a tombstone adds a row but did not count as growth, so tombstones used up the reserve.
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), &LmdbOptions { map_size: 4 << 20, ..options(1) });
@@ -88,6 +89,7 @@ fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_full_map_refuses_what_grows_and_takes_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let options = LmdbOptions { map_size: 4 << 20, ..options(1) };

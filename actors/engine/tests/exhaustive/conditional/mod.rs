@@ -21,8 +21,6 @@ struct Scenario {
     racers: &'static [Racer],
     bounds: Bounds,
     mutations: &'static [Mutation],
-    /// Whether a short test run leaves it out.
-    is_long: bool,
 }
 
 /// A racer whose leader knows every version, and asks these peers first.
@@ -74,7 +72,6 @@ const SCENARIOS: &[Scenario] = &[
             Mutation::OpenProposalIgnored,
             Mutation::AnsweredBeforeTheStore,
         ],
-        is_long: false,
     },
     Scenario {
         name: "two leaders, and a group without writes that finishes an idle proposal",
@@ -82,7 +79,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[2, 1]), at(2, &[1, 0]), Racer { wish: Wish::Nothing, ..at(0, &[2, 1]) }],
         bounds: Bounds { steps: 17, ..NONE },
         mutations: &[Mutation::EvaluatedOnRowsBeforeTheFinish],
-        is_long: true,
     },
     Scenario {
         name: "another replica finishes the proposal of a leader that is still at work",
@@ -90,7 +86,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[2, 1]), Racer { wish: Wish::Nothing, ..at(2, &[0]) }],
         bounds: Bounds { steps: 26, ..NONE },
         mutations: &[Mutation::LineageIgnored],
-        is_long: true,
     },
     Scenario {
         name: "a leader whose disk stalls hands its proposal over, beside another leader",
@@ -98,7 +93,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
         bounds: Bounds { stalls: 1, steps: 16, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "a leader whose disk stalls, and a request after that",
@@ -106,7 +100,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[2, 1]), at(0, &[2, 1])],
         bounds: Bounds { stalls: 1, steps: 18, ..NONE },
         mutations: &[Mutation::UnseenProposalTakenForVoid],
-        is_long: false,
     },
     Scenario {
         name: "a leader that is outbid at its own replica",
@@ -114,7 +107,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[2, 1]), at(1, &[0, 2])],
         bounds: Bounds { steps: 24, ..NONE },
         mutations: &[Mutation::SentProposalWithdrawn],
-        is_long: false,
     },
     Scenario {
         name: "two leaders, a lost reply and a crash",
@@ -122,7 +114,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
         bounds: Bounds { timeouts: 1, crashes: 1, steps: 18, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "a plain write beside a conditional one",
@@ -130,7 +121,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[Racer { wish: Wish::Plain, ..at(1, &[]) }, at(0, &[1, 2])],
         bounds: Bounds { timeouts: 1, ..NONE },
         mutations: &[Mutation::ConditionCheckedAtTheLeaderOnly, Mutation::RefusedWithoutTheRepair],
-        is_long: false,
     },
     Scenario {
         name: "a leader whose own replica is late, and its successor",
@@ -138,7 +128,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[1]), at(0, &[1]), at(2, &[0])],
         bounds: Bounds { timeouts: 1, steps: 22, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "two leaders, and the replica between them loses its disk",
@@ -146,7 +135,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[2]), at(1, &[2])],
         bounds: Bounds { wipes: 1, steps: 16, ..NONE },
         mutations: &[Mutation::RecoveringReplicaAccepts, Mutation::RegisterNotCopied],
-        is_long: true,
     },
     Scenario {
         name: "a replica without the rows learns of the finish, and another one loses its disk",
@@ -154,7 +142,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[2]), Racer { wish: Wish::Nothing, waits: true, ..at(0, &[1]) }],
         bounds: Bounds { wipes: 1, steps: 15, ..NONE },
         mutations: &[Mutation::RegisterCoveredByOneRound],
-        is_long: false,
     },
     Scenario {
         name: "one leader knows a newer layout version than the other",
@@ -162,7 +149,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[3, 2]), Racer { versions: 1, ..at(1, &[2]) }],
         bounds: Bounds { steps: 20, ..NONE },
         mutations: &[Mutation::MajorityOfTheNewestVersionOnly],
-        is_long: false,
     },
     Scenario {
         name: "a sole replica gains a second one",
@@ -170,7 +156,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[at(0, &[1]), Racer { versions: 1, ..at(0, &[]) }],
         bounds: Bounds { timeouts: 1, ..NONE },
         mutations: &[],
-        is_long: false,
     },
     Scenario {
         name: "copies of a request at two leaders",
@@ -178,7 +163,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[copy_at(0, &[2, 1]), copy_at(1, &[0, 2])],
         bounds: Bounds { steps: 20, ..NONE },
         mutations: &[Mutation::OutcomeAnsweredWhileOpen],
-        is_long: false,
     },
     Scenario {
         name: "two copies in one group",
@@ -186,7 +170,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[Racer { wish: Wish::Count { condition: None, copies: 2 }, ..at(0, &[2, 1]) }],
         bounds: Bounds { timeouts: 1, steps: 14, ..NONE },
         mutations: &[Mutation::IdEvaluatedTwiceInAGroup],
-        is_long: false,
     },
     Scenario {
         name: "copies at two leaders, a lost reply and a crash",
@@ -194,7 +177,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[copy_at(0, &[2, 1]), copy_at(1, &[2, 0])],
         bounds: Bounds { timeouts: 1, crashes: 1, steps: 16, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "copies at two leaders, and purges",
@@ -202,7 +184,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[copy_at(0, &[2, 1]), copy_at(1, &[2, 0])],
         bounds: Bounds { purges: 2, steps: 20, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "a late copy at the replica that lacks the outcome, and purges",
@@ -218,7 +199,6 @@ const SCENARIOS: &[Scenario] = &[
             Mutation::PurgedIdEvaluatedAnew,
             Mutation::OnlyTheLeadersPurgeCounts,
         ],
-        is_long: false,
     },
     Scenario {
         name: "a plain write fulfils the condition between two copies",
@@ -230,7 +210,6 @@ const SCENARIOS: &[Scenario] = &[
         ],
         bounds: Bounds { steps: 24, ..NONE },
         mutations: &[Mutation::RefusalNotRecorded],
-        is_long: false,
     },
     Scenario {
         name: "two copies, and the replica between their leaders loses its disk",
@@ -242,7 +221,6 @@ const SCENARIOS: &[Scenario] = &[
         ],
         bounds: Bounds { wipes: 1, purges: 1, steps: 22, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "a sole replica gains a second one between two copies",
@@ -250,7 +228,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[Racer { versions: 1, ..copy_at(0, &[]) }, copy_at(0, &[1])],
         bounds: Bounds { timeouts: 1, crashes: 1, purges: 1, ..NONE },
         mutations: &[],
-        is_long: false,
     },
     Scenario {
         name: "a read of two items while another leader writes them, and repair moves one",
@@ -263,7 +240,6 @@ const SCENARIOS: &[Scenario] = &[
         ],
         bounds: Bounds { repairs: 1, steps: 27, ..NONE },
         mutations: &[Mutation::NewerProposalReadInPart],
-        is_long: false,
     },
     Scenario {
         name: "a read without the replica of a leader that has crashed, and that leader's return",
@@ -275,7 +251,6 @@ const SCENARIOS: &[Scenario] = &[
         ],
         bounds: Bounds { crashes: 1, steps: 20, ..NONE },
         mutations: &[Mutation::AnsweredBeforeTheFirstProposal],
-        is_long: false,
     },
     Scenario {
         name: "a read of two items after their leader may have crashed",
@@ -283,7 +258,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[copy_at(0, &[2]), Racer { wish: Wish::Read, ..at(1, &[2]) }],
         bounds: Bounds { crashes: 1, repairs: 1, steps: 18, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "an offer of a leader that lacks an acknowledged write, and whatever it leaves open",
@@ -300,7 +274,6 @@ const SCENARIOS: &[Scenario] = &[
             Mutation::OfferAcceptedByTheLeaderFirst,
             Mutation::UnreportedProposalAdopted,
         ],
-        is_long: false,
     },
     Scenario {
         name: "an offer that one replica accepts and the other one declines",
@@ -313,7 +286,6 @@ const SCENARIOS: &[Scenario] = &[
         ],
         bounds: Bounds { hedges: 1, steps: 18, ..NONE },
         mutations: &[Mutation::SentOfferWithdrawn],
-        is_long: false,
     },
     Scenario {
         name: "an offer beside another leader",
@@ -321,7 +293,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[SETTLE, offer(&[1]), at(2, &[0])],
         bounds: Bounds { steps: 22, ..NONE },
         mutations: &[Mutation::OfferChosenWithoutTheLeader],
-        is_long: false,
     },
     Scenario {
         name: "an offer of a copy whose refusal the leader has missed, and purges",
@@ -335,7 +306,6 @@ const SCENARIOS: &[Scenario] = &[
         ],
         bounds: Bounds { purges: 1, timeouts: 1, steps: 16, ..NONE },
         mutations: &[Mutation::OfferAcceptedOverAnOutcome, Mutation::OfferAcceptedOverAPurge],
-        is_long: false,
     },
     Scenario {
         name: "a leader of five replicas that lacks an acknowledged write",
@@ -343,7 +313,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[SETTLE, alone(Wish::Plain, 4, &[2, 3]), offer(&[1, 2, 3])],
         bounds: Bounds { hedges: 1, steps: 12, ..NONE },
         mutations: &[Mutation::OfferCheckedByAMinority],
-        is_long: false,
     },
     Scenario {
         name: "a take beside a plain write",
@@ -355,7 +324,6 @@ const SCENARIOS: &[Scenario] = &[
         ],
         bounds: Bounds { timeouts: 1, steps: 14, ..NONE },
         mutations: &[Mutation::TakeTrustsTheLeadersKeys],
-        is_long: false,
     },
     Scenario {
         name: "an offer beside a plain write and another leader, a lost reply and a crash",
@@ -363,7 +331,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[SETTLE, Racer { wish: Wish::Plain, ..at(1, &[]) }, offer(&[1, 2]), at(2, &[1, 0])],
         bounds: Bounds { timeouts: 1, crashes: 1, steps: 15, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "an offer of a leader whose disk stalls, with a value at one replica",
@@ -371,7 +338,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[SETTLE, alone(Wish::Plain, 2, &[]), offer(&[1, 2]), offer(&[2, 1])],
         bounds: Bounds { stalls: 1, hedges: 1, steps: 18, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "an offer beside another leader, and the replica between them loses its disk",
@@ -379,7 +345,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[SETTLE, offer(&[2]), at(1, &[2])],
         bounds: Bounds { wipes: 1, steps: 18, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "an offer beside a leader that knows a newer layout version",
@@ -387,7 +352,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[Racer { versions: 1, ..SETTLE }, Racer { versions: 1, ..offer(&[1]) }, at(2, &[0, 3, 4])],
         bounds: Bounds { steps: 18, ..NONE },
         mutations: &[],
-        is_long: true,
     },
     Scenario {
         name: "an offer and its copy at another leader, with a lost reply",
@@ -395,7 +359,6 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[SETTLE, Racer { offers: true, ..copy_at(0, &[1, 2]) }, copy_at(2, &[1, 0])],
         bounds: Bounds { timeouts: 1, steps: 18, ..NONE },
         mutations: &[],
-        is_long: true,
     },
 ];
 
@@ -437,13 +400,15 @@ fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
     SearchResult { states: seen.len(), won, broken }
 }
 
-fn scenarios() -> impl Iterator<Item = &'static Scenario> {
-    SCENARIOS.iter().filter(|scenario| tried(true, !scenario.is_long))
+/// All scenarios in a whole test run, and only those with a name in `sample` in a short one.
+fn scenarios(sample: &[&str]) -> Vec<&'static Scenario> {
+    let named = |name: &&str| SCENARIOS.iter().find(|scenario| scenario.name == *name).expect("a scenario");
+    tried(SCENARIOS.iter().collect(), sample.iter().map(named).collect())
 }
 
 #[test]
 fn no_interleaving_of_racers_makes_two_winners() {
-    for scenario in scenarios() {
+    for scenario in scenarios(&["a sole replica gains a second one", "two copies in one group"]) {
         let found = search(scenario, None);
         println!("{}: {} states, a racer has won in {}", scenario.name, found.states, found.won);
         assert!(found.broken.is_none(), "{}: {}", scenario.name, found.broken.unwrap_or_default());
@@ -454,7 +419,12 @@ fn no_interleaving_of_racers_makes_two_winners() {
 #[test]
 fn every_mutation_of_conditional_writes_is_caught() {
     let mut missed: Vec<&Mutation> = Vec::new();
-    for scenario in scenarios() {
+    for scenario in scenarios(&[
+        "two leaders",
+        "a plain write beside a conditional one",
+        "copies of a request at two leaders",
+        "two copies in one group",
+    ]) {
         for mutation in scenario.mutations {
             let SearchResult { states, broken, .. } = search(scenario, Some(*mutation));
             println!(

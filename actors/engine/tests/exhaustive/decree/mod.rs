@@ -8,7 +8,6 @@
 
 mod cluster;
 
-use crate::step::STEPS_LEFT_OUT;
 use cluster::{Bounds, Cluster, NODES, Step, tell};
 use std::collections::{HashMap, VecDeque};
 use troupe_base::mutation::{Mutation, turn_on};
@@ -121,6 +120,9 @@ fn way_to(ways: &HashMap<u64, Option<(u64, Step)>>, state: u64) -> Vec<Step> {
     way.reverse();
     way
 }
+
+/// The steps that a short test run leaves out. With one fewer, no decree is chosen.
+const STEPS_LEFT_OUT: usize = 2;
 
 /// The start and bounds of a search, and the mutations that it must catch.
 struct Scenario {

@@ -6,6 +6,7 @@ pub(crate) mod follower;
 mod oracle;
 
 use crate::queues::simulate;
+use crate::seeded::seeds;
 use faults::Trouble;
 use follower::{Follower, Scope};
 use futures_util::future::{join, join_all, join3};
@@ -20,6 +21,7 @@ use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, Value};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
 use troupe_test_engines::{BUCKET, Cluster, texts};
+use troupe_test_kit::effort::tried;
 
 /// The seeds of each trouble, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 2;
@@ -230,11 +232,13 @@ impl Run {
     }
 }
 
-fn keeps_its_promises(scope: Scope) {
-    let seeds = std::env::var("TROUPE_SIM_SHELL_SEEDS").map_or(SEEDS, |text| text.parse().expect("a number"));
+/// A short test run tries only the trouble `sampled`.
+fn keeps_its_promises(scope: Scope, sampled: Trouble) {
+    let troubles = tried(Trouble::ALL.to_vec(), vec![sampled]);
+    let seeds = seeds(SEEDS);
     let mut failures = Vec::new();
     for (trouble, seed) in
-        Trouble::ALL.into_iter().flat_map(|trouble| (0..seeds).map(move |seed| (trouble, seed)))
+        troubles.into_iter().flat_map(|trouble| (0..seeds).map(move |seed| (trouble, seed)))
     {
         let observed = run(scope, trouble, seed, None);
         println!("{scope:?}, {trouble:?}, seed {seed}: {observed:?}");
@@ -246,15 +250,16 @@ fn keeps_its_promises(scope: Scope) {
 
 #[test]
 fn a_follower_of_a_bucket_misses_nothing_and_waits_for_no_sick_node() {
-    keeps_its_promises(Scope::Bucket);
+    keeps_its_promises(Scope::Bucket, Trouble::HungNode);
 }
 
 #[test]
 fn a_follower_of_a_list_misses_nothing_and_waits_for_no_sick_node() {
-    keeps_its_promises(Scope::List);
+    keeps_its_promises(Scope::List, Trouble::StalledDisk);
 }
 
 #[test]
+#[ignore = "long: run `.ci/run simulator`"]
 fn a_seed_gives_the_same_run_of_a_watch() {
     let observe = || run(Scope::Bucket, Trouble::Several, 0, None);
     assert_eq!(observe(), observe());
@@ -263,7 +268,7 @@ fn a_seed_gives_the_same_run_of_a_watch() {
 #[test]
 fn every_mutation_of_watches_is_caught() {
     let mut missed = Vec::new();
-    for (mutation, scope, trouble, promise) in [
+    let mutations = [
         (Mutation::NewLogsTakenForOld, Scope::Bucket, Trouble::RestartOfAll, COMPLETE),
         (Mutation::PositionSentBeforeItsItems, Scope::Bucket, Trouble::Nothing, READY),
         (Mutation::ListingNotResumed, Scope::Bucket, Trouble::Nothing, READY),
@@ -271,7 +276,8 @@ fn every_mutation_of_watches_is_caught() {
         (Mutation::RepairAwaitedAtEveryReplica, Scope::List, Trouble::StalledDisk, PROMPT),
         (Mutation::RepairWithoutAStandIn, Scope::List, Trouble::StalledDisk, SERVED),
         (Mutation::ReadyBeforeTheResumedPartitions, Scope::List, Trouble::Nothing, READY),
-    ] {
+    ];
+    for (mutation, scope, trouble, promise) in mutations.into_iter().take(tried(mutations.len(), 1)) {
         let is_caught =
             |seed: &u64| run(scope, trouble, *seed, Some(mutation)).broken(scope, trouble).contains(&promise);
         match (0..20).find(is_caught) {

@@ -22,13 +22,13 @@ const DELETED: &str = "every replica ends up deleting what has expired, and all 
 type Broken = (&'static str, String);
 
 /// The number of seeds in a whole and in a short test run.
-const SEEDS: [u64; 2] = [300, 10];
+const SEEDS: [u64; 2] = [300, 3];
 
-/// Each mutation, with the promise that it must break.
+/// Each mutation, with the promise that it must break. A short test run tries the first two.
 const MUTATIONS: [(Mutation, &str); 12] = [
     (Mutation::HiddenByOwnClock, NEVER_EARLY),
-    (Mutation::TtlFromOwnClock, NEVER_EARLY),
     (Mutation::DeletedByOwnClock, NEVER_EARLY),
+    (Mutation::TtlFromOwnClock, NEVER_EARLY),
     (Mutation::ClockJumpTrusted, NEVER_EARLY),
     (Mutation::ClockTrustedAtStart, NEVER_EARLY),
     (Mutation::ClockJumpForgottenAtRestart, NEVER_EARLY),
@@ -49,7 +49,7 @@ fn values_expire_on_time_under_wrong_clocks() {
 
 #[test]
 fn every_mutation_of_expiry_is_caught() {
-    for (mutation, promise) in MUTATIONS {
+    for (mutation, promise) in MUTATIONS.into_iter().take(tried(MUTATIONS.len(), 2)) {
         turn_on(Some(mutation));
         let breaks = |seed: &u64| World::new(*seed).run().is_err_and(|(broken, _)| broken == promise);
         let seed = (0..SEEDS[0]).find(breaks);
