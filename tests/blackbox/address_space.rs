@@ -27,6 +27,7 @@ fn a_map_that_the_system_refuses_is_named_by_its_setting() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_map_that_fits_only_once_leaves_room_for_copies_that_grow() {
     let node = Node::dev_under(Home::new(), &format!("{LIMIT}; export TROUPE_LMDB_MAP_SIZE=300GiB"));
     assert!(repair(&node, "compact", "start").contains("after the node's next stop"));

@@ -41,6 +41,7 @@ fn open_polls(node: &Node, client: &Client, count: usize) -> Vec<Connection> {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_thousand_polls_whose_clients_hang_up_are_gone_within_five_seconds_with_their_memory() {
     let count = rounds("DROPPED_POLLS", 1000);
     allow_many_connections(count);
@@ -64,6 +65,7 @@ fn a_thousand_polls_whose_clients_hang_up_are_gone_within_five_seconds_with_thei
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_poll_that_is_answered_is_counted_no_more() {
     let node = Node::fresh(&[]);
     let client = node.client();

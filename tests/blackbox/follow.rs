@@ -65,6 +65,7 @@ fn write_share(client: &Client, pk: &str, w: usize, writes: usize) {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn every_final_state_is_delivered_whatever_part_of_the_range_is_followed() {
     let node = shared_node();
     let client = node.client();

@@ -63,6 +63,7 @@ fn get_octets(client: &Client, sk: &str) -> Request {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn unread_responses_stay_within_their_budget_and_others_are_served() {
     let node = node_of_large_values();
     let client = node.client().once();
@@ -88,6 +89,7 @@ fn unread_responses_stay_within_their_budget_and_others_are_served() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_batch_of_queries_is_counted_until_its_answer_is_taken() {
     let node = Node::fresh(&[]);
     let client = node.client().once();
@@ -114,6 +116,7 @@ fn a_batch_of_queries_is_counted_until_its_answer_is_taken() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn one_key_cannot_use_up_what_others_need_to_send() {
     let node = Node::fresh(&[]);
     let client = node.client().once();
@@ -137,6 +140,7 @@ fn one_key_cannot_use_up_what_others_need_to_send() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_poll_that_waits_holds_nothing_of_its_body() {
     let node = Node::fresh(&[]);
     let client = node.client().once();
@@ -162,6 +166,7 @@ fn a_poll_that_waits_holds_nothing_of_its_body() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_value_that_wakes_hundreds_of_polls_is_held_for_a_few_at_a_time() {
     const POLLS: u32 = 150;
     const VALUE_BYTES: usize = 4 * MIB;

@@ -60,6 +60,7 @@ fn unread_answers_of_many_users_make_room_for_each_newcomer() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn unread_listings_leave_other_users_the_memory_to_write() {
     let node = Node::fresh(&[]);
     let app = node.client().once();
@@ -127,6 +128,7 @@ fn a_stuck_answer_and_an_unfinished_body_end_with_their_credentials() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn an_answer_of_http2_that_is_taken_at_a_trickle_breaks_off() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "");

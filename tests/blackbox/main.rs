@@ -75,6 +75,7 @@ mod starts;
 mod stop;
 mod take;
 mod temporary_credentials;
+mod three_nodes;
 mod tls;
 mod tokens;
 mod transact;

@@ -82,6 +82,7 @@ fn a_repair_that_was_paused_is_still_so_after_a_restart_and_goes_on() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
     let node = Node::dev();
     let client = node.client();

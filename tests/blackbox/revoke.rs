@@ -63,6 +63,7 @@ fn only_the_key_revokes_and_a_backend_whose_clock_is_ahead_spares_nobody() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_flood_of_sign_outs_blocks_no_revocation_lifts_none_and_signs_nobody_else_out() {
     const THREADS: usize = 128;
     let node = Node::dev();

@@ -42,6 +42,7 @@ async fn write_until(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run `.ci/run`"]
 async fn a_rolling_restart_fails_no_call_and_repeats_no_write() {
     let addrs = [free_address(), free_address()];
     let mut nodes: Vec<_> = addrs.iter().map(|&addr| start(Home::new(), addr)).collect();

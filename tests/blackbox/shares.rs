@@ -134,6 +134,7 @@ fn refusals_and_probes_of_http2_wait_for_no_body_and_no_window() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn streams_without_bodies_or_windows_lock_nobody_out() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, &format!("[troupe]\nconnections_max = {PLACES}\n"));

@@ -21,6 +21,7 @@ const CALLS: [&str; 14] = [
 ];
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
 fn a_cluster_answers_every_call_as_one_node_does() {
     const CLUSTER: &str = "TROUPE_TEST_CLUSTER";
     if std::env::var_os(CLUSTER).is_some() {
@@ -30,7 +31,7 @@ fn a_cluster_answers_every_call_as_one_node_does() {
     let program = std::env::current_exe().unwrap();
     let output = Command::new(program)
         .args(CALLS)
-        .args(["--skip", "large_items::"])
+        .args(["--include-ignored", "--skip", "large_items::"])
         .env(CLUSTER, "spread")
         .output()
         .unwrap();

@@ -1,67 +1,14 @@
 //! Nodes that are killed, stopped for a while, and lose their disks, under load.
 
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
-use troupe_harness::load::{Load, Promises};
+use troupe_harness::load::{Load, check_all, for_a_while, wait_for_writes};
 use troupe_harness::wait::TIMEOUT;
-use troupe_harness::{Cluster, promised, rounds, wait_until, wait_within};
+use troupe_harness::{Cluster, promised, rounds, wait_until};
 
 pub(crate) const WRITERS: usize = 8;
-
-pub(crate) fn addrs(cluster: &Cluster) -> Vec<SocketAddr> {
-    cluster.members.iter().map(|member| member.k2v_addr).collect()
-}
-
-/// Stops the load, and checks its acknowledged writes at every node.
-pub(crate) fn check_all(cluster: &Cluster, load: Load) -> Vec<Promises> {
-    wait_for_writes(&load, 101, TIMEOUT);
-    let promises = load.finish();
-    for at in 0..cluster.members.len() {
-        cluster.wait_until_served(at);
-        for writer in &promises {
-            writer.check(cluster.members[at].k2v_addr, &cluster.credentials);
-        }
-    }
-    let sum = |of: fn(&Promises) -> u64| promises.iter().map(of).sum::<u64>();
-    let acknowledged = sum(|p| p.acknowledged);
-    let unknown = sum(|p| p.unknown);
-    println!("{acknowledged} acknowledged, {unknown} unknown, {} reads", sum(|p| p.reads));
-    promises
-}
-
-/// Waits until so many writes were acknowledged in all.
-#[track_caller]
-fn wait_for_writes(load: &Load, count: u64, timeout: Duration) {
-    wait_within(timeout, &format!("{count} writes are acknowledged"), || match load.acknowledged() {
-        so_far if so_far >= count => Ok(()),
-        so_far => Err(so_far.to_string()),
-    });
-}
-
-/// Lets the load run for a random time.
-pub(crate) fn for_a_while(rng: &mut StdRng) {
-    // There is no event to await: the point is that the fault comes at any time.
-    std::thread::sleep(Duration::from_millis(rng.random_range(50..1500)));
-}
-
-#[test]
-fn whatever_node_is_killed_no_acknowledged_write_is_lost_and_none_comes_back() {
-    let mut cluster = Cluster::start(3);
-    let load = Load::start(WRITERS, &addrs(&cluster), &cluster.credentials, 1);
-    let mut rng = StdRng::seed_from_u64(1);
-    for _ in 0..rounds("CLUSTER_KILLS", 6) {
-        let at = rng.random_range(0..3);
-        for_a_while(&mut rng);
-        cluster.kill(at);
-        for_a_while(&mut rng);
-        cluster.start_node(at);
-        cluster.wait_until_served(at);
-    }
-    check_all(&cluster, load);
-}
 
 #[test]
 fn a_node_that_hangs_holds_nobody_up_for_long_and_comes_back() {
@@ -81,7 +28,7 @@ fn a_node_that_hangs_holds_nobody_up_for_long_and_comes_back() {
 #[test]
 fn a_node_whose_disk_was_wiped_gets_everything_back_and_costs_nothing() {
     let mut cluster = Cluster::start(3);
-    let load = Load::start(WRITERS, &addrs(&cluster), &cluster.credentials, 3);
+    let load = Load::start(WRITERS, &cluster.k2v_addrs(), &cluster.credentials, 3);
     let mut rng = StdRng::seed_from_u64(3);
     for at in [1, 2] {
         for_a_while(&mut rng);
@@ -98,7 +45,7 @@ fn a_node_whose_disk_was_wiped_gets_everything_back_and_costs_nothing() {
 #[test]
 fn a_node_with_an_older_copy_of_its_disk_costs_no_acknowledged_write() {
     let mut cluster = Cluster::start(3);
-    let load = Load::start(WRITERS, &addrs(&cluster), &cluster.credentials, 4);
+    let load = Load::start(WRITERS, &cluster.k2v_addrs(), &cluster.credentials, 4);
     let mut rng = StdRng::seed_from_u64(4);
     for_a_while(&mut rng);
     cluster.kill(2);

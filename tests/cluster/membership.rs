@@ -1,6 +1,5 @@
 //! Nodes that come and go under load.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 use troupe_harness::load::Load;
 use troupe_harness::{Cluster, Item, wait_until, wait_within};
@@ -32,7 +31,7 @@ pub(crate) fn wait_until_settled_at(cluster: &Cluster, at: usize) {
 #[test]
 fn a_fourth_node_joins_and_another_one_leaves_under_load() {
     let mut cluster = Cluster::start(3);
-    let addrs: Vec<SocketAddr> = cluster.members.iter().map(|member| member.k2v_addr).collect();
+    let addrs = cluster.k2v_addrs();
     let load = Load::start(6, &addrs, &cluster.credentials, 5);
     let fourth = cluster.add_node();
     cluster.assign(&[fourth]);

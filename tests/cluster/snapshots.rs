@@ -1,17 +1,17 @@
 //! A member that restarts from a snapshot that it took while it served.
 
-use crate::faults::{WRITERS, addrs, check_all, for_a_while, wait_until_whole};
+use crate::faults::{WRITERS, wait_until_whole};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::path::Path;
 use troupe_harness::Cluster;
 use troupe_harness::home::find;
-use troupe_harness::load::Load;
+use troupe_harness::load::{Load, check_all, for_a_while};
 
 #[test]
 fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() {
     let mut cluster = Cluster::start(3);
-    let load = Load::start(WRITERS, &addrs(&cluster), &cluster.credentials, 6);
+    let load = Load::start(WRITERS, &cluster.k2v_addrs(), &cluster.credentials, 6);
     let mut rng = StdRng::seed_from_u64(6);
     for_a_while(&mut rng);
     let ran = cluster.try_command(0, &["meta", "snapshot", "--all"]);

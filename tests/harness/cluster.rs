@@ -83,6 +83,10 @@ impl Cluster {
         self.permit = None;
     }
 
+    pub fn k2v_addrs(&self) -> Vec<SocketAddr> {
+        self.members.iter().map(|member| member.k2v_addr).collect()
+    }
+
     /// Starts one more node that knows the others. It has no role yet.
     pub fn add_node(&mut self) -> usize {
         self.members.push(Member::new(&self.program));

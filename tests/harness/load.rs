@@ -4,7 +4,8 @@
 //! and deletes; a request without a clear answer may have happened or not, and stays in doubt for ever.
 
 use crate::percent::{encoded, query_of};
-use crate::{BUCKET, Client, Connection, Credentials, Item, Request, Response};
+use crate::wait::{TIMEOUT, wait_within};
+use crate::{BUCKET, Client, Cluster, Connection, Credentials, Item, Request, Response};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -284,4 +285,36 @@ fn call(method: &str, pk: &str, sk: &str, addr: SocketAddr) -> Request {
 fn values_of(item: &Item) -> BTreeSet<String> {
     let values = item.values.iter().flatten();
     values.map(|value| String::from_utf8_lossy(value).into_owned()).collect()
+}
+
+/// Stops the load, and checks its acknowledged writes at every node.
+pub fn check_all(cluster: &Cluster, load: Load) -> Vec<Promises> {
+    wait_for_writes(&load, 101, TIMEOUT);
+    let promises = load.finish();
+    for at in 0..cluster.members.len() {
+        cluster.wait_until_served(at);
+        for writer in &promises {
+            writer.check(cluster.members[at].k2v_addr, &cluster.credentials);
+        }
+    }
+    let sum = |of: fn(&Promises) -> u64| promises.iter().map(of).sum::<u64>();
+    let acknowledged = sum(|p| p.acknowledged);
+    let unknown = sum(|p| p.unknown);
+    println!("{acknowledged} acknowledged, {unknown} unknown, {} reads", sum(|p| p.reads));
+    promises
+}
+
+/// Waits until so many writes were acknowledged in all.
+#[track_caller]
+pub fn wait_for_writes(load: &Load, count: u64, timeout: Duration) {
+    wait_within(timeout, &format!("{count} writes are acknowledged"), || match load.acknowledged() {
+        so_far if so_far >= count => Ok(()),
+        so_far => Err(so_far.to_string()),
+    });
+}
+
+/// Lets the load run for a random time.
+pub fn for_a_while(rng: &mut StdRng) {
+    // There is no event to await: the point is that the fault comes at any time.
+    std::thread::sleep(Duration::from_millis(rng.random_range(50..1500)));
 }

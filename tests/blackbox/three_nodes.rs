@@ -1,0 +1,24 @@
+//! A cluster under load, of which one node after the other is killed. `tests/cluster` has all other faults.
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use troupe_harness::load::{Load, check_all, for_a_while};
+use troupe_harness::{Cluster, rounds};
+
+const WRITERS: usize = 8;
+
+#[test]
+fn whatever_node_is_killed_no_acknowledged_write_is_lost_and_none_comes_back() {
+    let mut cluster = Cluster::start(3);
+    let load = Load::start(WRITERS, &cluster.k2v_addrs(), &cluster.credentials, 1);
+    let mut rng = StdRng::seed_from_u64(1);
+    for _ in 0..rounds("CLUSTER_KILLS", 6) {
+        let at = rng.random_range(0..3);
+        for_a_while(&mut rng);
+        cluster.kill(at);
+        for_a_while(&mut rng);
+        cluster.start_node(at);
+        cluster.wait_until_served(at);
+    }
+    check_all(&cluster, load);
+}
