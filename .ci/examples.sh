@@ -55,7 +55,7 @@ run_rust() { # PAGE FILE
     cp "$2" "$package/src/main.rs"
     cp "$root/Cargo.lock" "$package"
     {
-        printf '[package]\nname = "example"\nedition = "2024"\n[workspace]\n'
+        printf '[package]\nname = "example"\nedition = "2024"\n[workspace]\n[profile.dev]\ndebug = false\n'
         blocks "$1" toml | sed "s|path = \"[^\"]*\"|path = \"$root/client/rust\"|"
     } >"$package/Cargo.toml"
     cargo run --quiet --manifest-path "$package/Cargo.toml"

@@ -5,7 +5,7 @@ packages() {
     local name
     provide_conda garage || true
     provide libfaketime tmux nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
-    for name in kubernetes grafana signers openapi; do
+    for name in blackbox kubernetes grafana signers openapi; do
         provide_python "$name" || true
     done
     provide_conda helm kubernetes-helm || true
@@ -23,6 +23,11 @@ locked() { # NAME COMMAND...
         # A daemon that the command starts must not inherit the lock.
         "${@:2}" 9>&-
     } 9>"$shared/$1.lock"
+}
+
+# Runs a command unless it has succeeded in this run already.
+once() { # NAME COMMAND...
+    [ -e "$shared/$1.done" ] || { "${@:2}" && touch "$shared/$1.done"; }
 }
 
 # Installs those of these Debian packages that are missing. Fails if one is still missing afterwards.

@@ -202,7 +202,7 @@ def parse_options():
 
 
 def build_program():
-    """The program of a release. `cargo bench` builds a `troupe` too, but without a profile and with the features of tests."""
+    """The program of a release. `cargo bench` builds a `troupe` too, but without a profile and without jemalloc."""
     subprocess.run([ROOT / "deploy/release.sh", "programs"], check=True)
     return BUILT / "staging" / subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip() / "troupe"
 

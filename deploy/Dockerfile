@@ -15,7 +15,7 @@ COPY . .
 ARG TROUPE_COMMIT=unknown
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/build/target \
-    cargo build --profile dist --locked \
+    cargo build --profile dist --locked --no-default-features --features jemalloc \
     && install -D --strip target/dist/troupe target/dist/k2v-cli --target-directory=/out/bin \
     && mkdir /out/empty
 

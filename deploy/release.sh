@@ -172,7 +172,8 @@ compile() { # ARCHITECTURE [RUSTFLAG...]
     env TROUPE_COMMIT="$commit" RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo ${*:2}" \
         AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16 "CC_${target//-/_}=$gcc-gcc" "AR_${target//-/_}=$gcc-ar" \
         "CFLAGS_${target//-/_}=-fstack-protector-strong -D_FORTIFY_SOURCE=2" \
-        cargo build --profile dist --locked --target "$target" --config "target.$target.linker='$gcc-gcc'"
+        cargo build --profile dist --locked --no-default-features --features jemalloc --target "$target" \
+        --config "target.$target.linker='$gcc-gcc'"
     [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
 }
 

@@ -8,16 +8,16 @@ adapters() {
         skip "the Python adapters" "pip cannot get their libraries here"
         return
     fi
-    build
+    program
     cd "$scratch/adapters"
     "$python" -m pip install --quiet --no-index --no-build-isolation "$source[django,key-value,langgraph,limits]"
     "$python" -m mypy --config-file "$source/pyproject.toml" "$source/src"
-    start_node "$scratch/dev" "$built/debug/troupe" dev
+    start_node "$scratch/dev" "$programs/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     try_examples docs/how-to/adapters.md py "$python"
     stop_node
     # The suites of Django and `limits` look at the clock, so they run apart from the heavy tests.
-    "$python" "$root/tests/python_js/cluster.py" "$built/debug/troupe" \
+    "$python" "$root/tests/python_js/cluster.py" "$programs/troupe" \
         "PYTHONPATH=django-suite $python -m pytest test_django.py" \
         "PYTHONPATH=limits-suite $python -m pytest test_limits.py"
     suites=("$python -m pytest --capture=no test_langgraph.py test_key_value.py test_urls.py")
@@ -26,7 +26,7 @@ adapters() {
     else
         skip "examples/everyday" "apt cannot install Redis"
     fi
-    "$python" "$root/tests/python_js/cluster.py" "$built/debug/troupe" "${suites[@]}"
+    "$python" "$root/tests/python_js/cluster.py" "$programs/troupe" "${suites[@]}"
 }
 
 # Part of `adapters`: unpacks the tests, and nothing else, of the source distributions.

@@ -5,8 +5,8 @@
 clients() {
     local suites=() version
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
-    build
-    PATH=$built/debug:$PATH
+    program
+    PATH=$programs:$PATH
     export PYTHONDONTWRITEBYTECODE=1
     # In a copy, so that the tests can import only what is installed.
     cp -r --parents client/{python,javascript}/tests tests/{python_js,vectors} "$scratch"
@@ -16,7 +16,7 @@ clients() {
     python_client
     javascript_client
     stop_node
-    [ ${#suites[@]} -eq 0 ] || python3 tests/python_js/cluster.py "$built/debug/troupe" "${suites[@]}"
+    [ ${#suites[@]} -eq 0 ] || python3 tests/python_js/cluster.py "$programs/troupe" "${suites[@]}"
 }
 
 # Part of `clients`: adds to its $suites.
@@ -83,15 +83,15 @@ javascript_client() {
 
 # The web console, over plain HTTP and in Chromium.
 console() {
-    build
-    export TROUPE_TEST_PROGRAM=$built/debug/troupe PYTHONDONTWRITEBYTECODE=1
+    program
+    export TROUPE_TEST_PROGRAM=$programs/troupe PYTHONDONTWRITEBYTECODE=1
     python3 -m unittest discover --start-directory tests/console --pattern test_http.py
     if ! provide chromium curl || ! provide_python console; then
         skip "the console in a browser" "Chromium or Playwright cannot be installed here"
         return
     fi
     # The commands that the console offers to copy are run, too.
-    PATH=$built/debug:$(dirname "$python"):$PATH PYTHONPATH=$root/client/python/src \
+    PATH=$programs:$(dirname "$python"):$PATH PYTHONPATH=$root/client/python/src \
         "$python" -m unittest discover --start-directory tests/console --pattern test_browser.py
 }
 
@@ -102,8 +102,8 @@ openapi() {
         skip "openapi-python-client and schemathesis" "pip cannot install them here"
         return
     fi
-    build
-    start_node "$folder" "$built/debug/troupe" dev
+    program
+    start_node "$folder" "$programs/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     admin=$(sed -nE 's,^# Admin API: http://([^ ]+).*,\1,p' "$node_output")
     cd "$folder"

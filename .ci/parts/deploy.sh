@@ -32,8 +32,8 @@ metrics() {
     fi
     promtool check rules deploy/prometheus/alerts.yml
     promtool test rules tests/prometheus/alerts.yml
-    build
-    start_node "$folder" "$built/debug/troupe" dev
+    program
+    start_node "$folder" "$programs/troupe" dev
     curl --silent --show-error --fail --unix-socket "$folder/troupe-dev/admin.sock" http://node/metrics >"$scratch/scraped"
     try_dashboard "$folder"
     stop_node
@@ -88,6 +88,6 @@ proxies() {
     else
         skip "the recipe for traefik" "Debian has no package, and micromamba is missing or cannot install it"
     fi
-    build
-    tests/proxies/check.sh "$built/debug/troupe" "$built/debug/k2v-cli" "${programs[@]}"
+    program
+    tests/proxies/check.sh "$programs/troupe" "$programs/k2v-cli" "${programs[@]}"
 }

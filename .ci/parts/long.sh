@@ -1,40 +1,51 @@
 # The long tier: the random and the slow parts.
 
-# The black-box and cluster tests on the program that users get, with the one test that waits for a minute, and with the
-# times that the book promises. Those need a calm machine.
-dist() {
-    local selection
-    provide_programs
+# The black-box and cluster tests once more, with the times that the book promises, and with the one test that waits for a
+# minute. They need a calm machine.
+timed() {
+    program
     select_ignored
-    TROUPE_TEST_PROGRAM=$staged/troupe TROUPE_TEST_TIMED=1 \
-        cargo test --workspace --no-fail-fast --test blackbox --test cluster -- "${selection[@]}"
+    TROUPE_TEST_TIMED=1 cargo test --workspace --no-fail-fast --test blackbox --test cluster \
+        -- --include-ignored --test-threads 12 "${skips[@]}"
 }
 
 # The store for tower-sessions against three nodes, with the tests that come in that crate.
 tower_sessions() {
     local crate
-    build
+    program
     cp Cargo.lock tests/tower_sessions/suite.rs "$scratch"
     sed "s|\.\./\.\.|$root|" tests/tower_sessions/Cargo.toml >"$scratch/Cargo.toml"
     cd "$scratch"
     crate=$(cargo metadata --format-version 1 | grep -o '[^"]*/tower-sessions-[0-9.]*/Cargo.toml')
     cp "$(dirname "$crate")/tests/common/mod.rs" upstream.rs
+    export CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0
     cargo test --no-run
-    python3 -B "$root/tests/python_js/cluster.py" "$built/debug/troupe" "cargo test"
+    python3 -B "$root/tests/python_js/cluster.py" "$programs/troupe" "cargo test"
 }
 
 # All of what `cargo test` tries a sample of: every fixed seed, every mutation, every interleaving, and crashes.
 simulator() {
-    TROUPE_TEST_WHOLE=1 cargo test --workspace --test sim --test exhaustive --test crash -- --nocapture
+    export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256
+    "${searches[@]}" --test sim --test exhaustive --test replicas --test crash -- --include-ignored --skip fresh_seeds
+    cargo test --profile checked --package troupe-control --package troupe-membership --lib
 }
 
 # The simulator, the property tests and the model of the protocol on new seeds. Each prints how to replay a failure.
 fresh_seeds() {
     draw_seed TROUPE_TEST_SEED
-    TROUPE_TEST_WHOLE=1 TROUPE_SIM_SECONDS=30 cargo test --workspace --test sim -- --nocapture fresh_seeds
-    PROPTEST_RNG_SEED=$TROUPE_TEST_SEED cargo test --workspace --lib
-    cargo test --workspace --test blackbox model::
+    export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256 PROPTEST_RNG_SEED=$TROUPE_TEST_SEED
+    TROUPE_SIM_SECONDS=30 "${searches[@]}" --test sim -- --include-ignored --nocapture fresh_seeds
+    cargo test --workspace --exclude troupe-control --exclude troupe-membership --lib
+    PROPTEST_CASES=2000 cargo test --package troupe-causality --lib
+    PROPTEST_CASES=2000 cargo test --package troupe-store --lib journal::recovery
+    PROPTEST_CASES=64 cargo test --workspace --test transport --test client
+    program
+    cargo test --workspace --test blackbox model:: -- --include-ignored
 }
+
+searches=(cargo test --profile checked --package troupe-engine --package troupe-store)
+
+conditions=(distant triangle thin-uplink slow-flush wrong-clock)
 
 # A cluster in network namespaces, under faults from a new seed, and then also under each standing condition.
 torture() {
@@ -48,8 +59,17 @@ torture() {
     TROUPE_TORTURE_MODE=race TROUPE_TORTURE_SECONDS=20 run_torture "races under faults" keeps_its_promises
     TROUPE_TORTURE_MODE=backups TROUPE_TORTURE_SECONDS=45 run_torture "backups under faults" keeps_its_promises
     local condition
-    for condition in distant triangle thin-uplink slow-flush wrong-clock; do
+    for condition in "${conditions[@]}"; do
         TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_SECONDS=30 run_torture "faults under $condition" keeps_its_promises
+    done
+}
+
+# How soon another node leads, under each standing condition. This needs a calm machine.
+takeovers() {
+    local condition
+    provide iproute2 e2fsprogs libfaketime || true # The torture suite names what it lacks.
+    draw_seed TROUPE_TORTURE_SEED
+    for condition in "${conditions[@]}"; do
         TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_MODE=takeover TROUPE_TEST_TIMED=1 \
             run_torture "takeovers under $condition" keeps_its_promises
     done
@@ -58,6 +78,7 @@ torture() {
 # The suite fails on a machine that cannot run it. This reports that as a skip.
 run_torture() { # WHAT [FILTER]
     local why
+    [ -n "${TROUPE_TEST_PROGRAM:-}" ] || program
     ! cargo test --workspace --test torture "${@:2}" -- --nocapture 2>&1 | tee "$scratch/torture" || return 0
     why=$(sed -n 's/^this machine cannot run the suite: //p' "$scratch/torture")
     [ -n "$why" ] && skip "$1" "$why"
@@ -66,6 +87,7 @@ run_torture() { # WHAT [FILTER]
 # Rare faults, and faults that last for minutes. The surge takes all processors, so it runs alone.
 long_tail() {
     local ignored=(--include-ignored)
+    program
     if ! provide_machine; then
         skip "snapshots of a machine's memory" "they need x86-64, and QEMU, BusyBox and a kernel from apt"
         ignored=()
@@ -76,8 +98,7 @@ long_tail() {
 
 fuzzing() {
     local file target
-    reuse_allocator
-    # Nothing is measured with the fuzz targets. Only here, because the profile `dist` would inherit the level.
+    # Nothing is measured with the fuzz targets.
     CARGO_PROFILE_RELEASE_OPT_LEVEL=0 fuzz/build
     draw_seed TROUPE_FUZZ_SEED
     for file in fuzz/fuzz_targets/*.rs; do
@@ -93,14 +114,14 @@ fuzzing() {
 
 # Each documented benchmark once, at its smallest. The numbers mean nothing: this checks that the commands work.
 benchmarks() {
-    local why troupe=$built/debug/troupe
+    local why
     local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10 --no-disk-probe)
-    build
+    program
     cargo test --workspace --no-run --bench gateway --bench lane --bench neighbours --bench scale
     # The benchmark installs etcd, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
-    benches/report.py --smallest --program "$troupe" --benchmarks "$built/debug/deps" | tee "$scratch/report"
+    benches/report.py --smallest --program "$programs/troupe" --benchmarks "$built/debug/deps" | tee "$scratch/report"
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"
     done < <(sed -n 's/^skipped: //p' "$scratch/report" | sort -u)
@@ -110,7 +131,7 @@ benchmarks() {
     "${gateway[@]}" --only cold,refill --span 0.1 --partition-items 1 --cold-items 2000 --refill-items 2000
     "${gateway[@]}" --only users --attack-percent 1 --span 0.1
     "${gateway[@]}" --only users --attack-percent 1 --span 0.1 --cluster 3 --attacks conditions
-    "${gateway[@]}" --program "$troupe" --against "$troupe" --stored 1000 --only random
+    "${gateway[@]}" --program "$programs/troupe" --against "$programs/troupe" --stored 1000 --only random
     cargo test --workspace --bench lane -- --milliseconds 10
     cargo test --workspace --bench lane -- --milliseconds 10 --sizes 10000
     cargo test --workspace --bench lane -- --partitions 1000

@@ -20,7 +20,7 @@ book() {
 first_command() {
     local command="cargo run -- dev" folder=$scratch/folder
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
-    plain_build
+    cargo build
     # `cargo run` becomes the node it runs, so that the id is the node's.
     start_node "$folder" ${command/ -- / --quiet --manifest-path "$root/Cargo.toml" -- }
     cat "$node_output"
@@ -46,8 +46,8 @@ first_command() {
 # Stock signers of other languages, and the page that shows how to use them.
 signers() {
     local folder=$scratch/signers scripts=$root/tests/signers
-    build
-    start_node "$folder" "$built/debug/troupe" dev
+    program
+    start_node "$folder" "$programs/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     cd "$folder"
     try_examples docs/how-to/clients.md

@@ -1,11 +1,12 @@
-# The files that deploy/release.sh makes, tried as a user would. They stay in target/artefacts.
+# The files that deploy/release.sh makes, tried as a user would. They hold the programs of the part `program`, and stay in
+# target/trial/artefacts. With TROUPE_TEST_STAGED=1 they are those of a release, in target/artefacts.
 
 release() {
     provide_release "the files of a release" || return 0
     check_documents
     check_lints
     tests/containers/package.sh "$artefacts"
-    tests/containers/archive.sh "$artefacts" "$built/staging/tools"
+    tests/containers/archive.sh "$artefacts" "$release_folder/staging/tools"
 }
 
 # Part of `release`: the notices, the SBOM and the book.
@@ -40,7 +41,7 @@ check_lints() {
     fi
     # Without DEBEMAIL, the maintainer has no address.
     lintian --allow-root --fail-on error --suppress-tags malformed-contact "$artefacts"/*.deb
-    "$built/staging/tools/bin/helm" lint --strict --set image.repository=troupe "$artefacts"/troupe-[0-9]*.tgz
+    "$release_folder/staging/tools/bin/helm" lint --strict --set image.repository=troupe "$artefacts"/troupe-[0-9]*.tgz
     actionlint .{github,forgejo}/workflows/*.yml
 }
 
@@ -76,24 +77,28 @@ load_image() {
     tests/containers/documented.sh image | (cd "$artefacts" && bash -e)
 }
 
-# Sets $staged to the folder of the release's programs. A run compiles them once, or never with TROUPE_TEST_STAGED=1.
-provide_programs() {
-    staged=$built/staging/$(dpkg --print-architecture)
-    [ -n "${TROUPE_TEST_STAGED:-}" ] || release_once programs
-}
-
 # Sets $artefacts to the folder of the release's files. Returns 1 if this machine cannot make them.
 provide_release() { # WHAT-IS-SKIPPED
     if ! docker info >/dev/null 2>&1 || ! command -v micromamba >/dev/null || ! provide buildah mmdebstrap; then
         skip "$1" "this needs a container engine, micromamba, buildah and mmdebstrap"
         return 1
     fi
-    artefacts=$built/artefacts
-    provide_programs
-    release_once packages
+    program || fail "the programs do not build"
+    release_folder=$built
+    if [ -z "${TROUPE_TEST_STAGED:-}" ]; then
+        if dpkg --compare-versions "$(getconf GNU_LIBC_VERSION | cut -d ' ' -f 2)" gt 2.36; then
+            skip "$1" "this machine's programs do not run on Debian 12: run \`deploy/release.sh programs\`, and set TROUPE_TEST_STAGED=1"
+            return 1
+        fi
+        release_folder=$built/trial
+        export TROUPE_TEST_DEBIAN=bookworm
+        once stage stage_programs || fail "the programs cannot be staged"
+    fi
+    artefacts=$release_folder/artefacts
+    CARGO_TARGET_DIR=$release_folder once packages deploy/release.sh packages || fail "\`deploy/release.sh packages\` failed"
 }
 
-release_once() { # STEP
-    [ -e "$shared/release-$1" ] || deploy/release.sh "$1" || fail "\`deploy/release.sh $1\` failed"
-    touch "$shared/release-$1"
+stage_programs() {
+    skip "Debian 11 and glibc 2.28" "only the programs of \`deploy/release.sh\` run there: see TROUPE_TEST_STAGED"
+    install -D --strip -t "$release_folder/staging/$(dpkg --print-architecture)" "$programs"/{troupe,k2v-cli}
 }

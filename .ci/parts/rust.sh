@@ -25,44 +25,89 @@ advisories() {
     cargo deny --workspace --locked check advisories
 }
 
-# `--all-targets` leaves out the programs that run only by name.
+# The profile keeps these two parts out of the folder of the tests' build, which cargo locks.
 lints() {
-    cargo clippy --workspace --all-targets --all-features -- -D warnings
-    cargo clippy --workspace --test torture --test long_tail --all-features -- -D warnings
+    cargo clippy --profile checked --workspace --lib --bins --tests --test '*' --bench '*' --all-features -- -D warnings
 }
 
 docs() {
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --all-features
+    RUSTDOCFLAGS="-D warnings" cargo doc --profile checked --workspace --no-deps --all-features
 }
 
-# The tests and both programs. Always the whole workspace: a single package has other features, and is built again.
+# What the README's two commands build, and the test programs that run only by name.
 build() {
-    cargo test --workspace --no-run
+    once build cargo test --workspace --lib --bins --test '*' --no-run
 }
 
-# The README's second command, and with it the ignored tests whose needs this machine meets.
+# Sets $programs to the folder of both programs, optimised and with assertions, and has the tests of processes start them.
+# With TROUPE_TEST_STAGED=1, these are the programs that `deploy/release.sh programs` has made.
+program() {
+    if [ -n "${TROUPE_TEST_STAGED:-}" ]; then
+        programs=$built/staging/$(dpkg --print-architecture)
+    else
+        programs=$built/checked
+        once program cargo build --profile checked --features jemalloc
+    fi
+    export TROUPE_TEST_PROGRAM=$programs/troupe
+}
+
+# The README's second command.
 tests() {
-    local command="cargo test --workspace" selection
+    local command="cargo test --workspace"
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
-    select_ignored "a minute"
-    PROPTEST_RNG_SEED=1 $command --no-fail-fast -- "${selection[@]}"
+    PROPTEST_RNG_SEED=1 $command --no-fail-fast
 }
 
-# Provides what the tests with `#[ignore = "needs NEED"]` need, and sets $selection to the arguments that run them.
+# The tests that this command ignores, because they are slow or need something.
+slow_tests() {
+    program
+    select_ignored "a minute"
+    cargo test --workspace --tests --no-fail-fast -- --ignored "${skips[@]}"
+}
+
+cluster() {
+    program
+    select_ignored "a minute"
+    # A cluster also needs a permit, which keeps the machine from being overloaded.
+    cargo test --workspace --test cluster -- --include-ignored --test-threads 16 "${skips[@]}"
+}
+
+rust_client() {
+    program
+    select_ignored
+    cargo test --workspace --test rust_client -- --include-ignored "${skips[@]}"
+}
+
+# Checks that `cargo run` and `cargo test -p PACKAGE` need no dependency with other features than `cargo test --workspace`.
+one_build() {
+    local package tree=(cargo tree --locked --prefix none --format '{p} {f}' --no-dedupe)
+    "${tree[@]}" --workspace >"$scratch/workspace"
+    "${tree[@]}" --edges no-dev >"$scratch/others"
+    for package in $(cargo tree --locked --invert troupe-features --workspace --depth 1 --prefix none | cut -d ' ' -f 1); do
+        "${tree[@]}" --package "$package"
+    done >>"$scratch/others"
+    ! sort -u "$scratch/others" | grep -vxFf "$scratch/workspace" \
+        || fail "the above are built twice: in tests/features/Cargo.toml, ask for the features that \`cargo tree --workspace\` shows"
+    cargo tree --locked --edges no-dev --no-default-features --features jemalloc --format '{f}' >"$scratch/packaged"
+    ! grep -E 'next-version|test-util' "$scratch/packaged" || fail "the packaged programs have features of the tests"
+}
+
+# Provides what the tests with `#[ignore = "needs NEED"]` need, and sets $skips to the arguments that leave out
+# those whose need is not met, and the long searches.
 select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
     local need needs name names
-    selection=(--include-ignored)
-    grep -rhA1 --include='*.rs' --exclude-dir={long_tail,torture} '^ *#\[ignore = "needs ' actors client src tests \
-        | awk -F '"' '/#\[ignore/ { need = substr($2, 7) } sub(/.*fn /, "") { sub(/\(.*/, ""); print need ":" $0 }' >"$scratch/ignored"
+    skips=()
+    grep -rhA1 --include='*.rs' --exclude-dir={long_tail,torture} '^ *#\[ignore = "\(needs\|long\)' actors client src tests \
+        | awk -F '"' '/#\[ignore/ { need = $2 ~ /^long/ ? "long" : substr($2, 7) } sub(/.*fn /, "") { sub(/\(.*/, ""); print need ":" $0 }' >"$scratch/ignored"
     mapfile -t needs < <(cut -d: -f1 "$scratch/ignored" | sort -u)
     for need in "${needs[@]}"; do
         mapfile -t names < <(awk -F: -v need="$need" '$1 == need { print $2 }' "$scratch/ignored")
-        if [ "$need" != "${1:-}" ]; then
+        if [ "$need" != "${1:-}" ] && [ "$need" != long ]; then
             ! provide_need "$need" || continue
             skip "tests that need $need" "${#names[@]}, because this machine cannot provide that"
         fi
         for name in "${names[@]}"; do
-            selection+=(--skip "$name")
+            skips+=(--skip "$name")
         done
     done
 }
@@ -71,26 +116,10 @@ select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
 provide_need() { # NEED
     case $1 in
         garage) provide_conda garage ;;
+        jsonschema) provide_python blackbox && PATH=$(dirname "$python"):$PATH ;;
         libfaketime | tmux) provide "$1" ;;
         root) mkdir -p "$scratch/mount" && mount -t tmpfs tmpfs "$scratch/mount" && umount "$scratch/mount" ;;
         Debian) [ -e /var/lib/dpkg/status ] ;;
         "ext4 or XFS") mkdir -p "$built" && [ -z "$(stat -f -c %T "$scratch" "$built" | grep -vxE 'ext2/ext3|xfs')" ] ;;
     esac
-}
-
-# Both programs, with the features that users get and none of the tests.
-plain_build() {
-    cargo tree --edges normal,build,features >"$scratch/features"
-    ! grep mutations "$scratch/features" || fail "the program is built with the simulator's feature \`mutations\`"
-    ! cargo tree --edges normal --format '{f}' | grep next-version || fail "the program is built with the tests' feature \`next-version\`"
-    reuse_allocator
-    cargo build
-}
-
-# Makes other builds link the jemalloc of the test build, if there is one, instead of compiling it again. No test
-# build may follow in the same part: it would see the variable, and start again from the allocator.
-reuse_allocator() {
-    local library
-    library=$(ls -t "$built"/debug/build/tikv-jemalloc-sys-*/out/lib/libjemalloc_pic.a 2>/dev/null | head -1) || true
-    [ -z "$library" ] || export JEMALLOC_OVERRIDE=$library
 }

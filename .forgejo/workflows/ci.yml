@@ -1,4 +1,4 @@
-# The gate for each change. For a tag, or by hand, also the long tier, which runs deploy/release.sh and tries its files.
+# The gate for each change. For a tag, or by hand, also the programs of a release, and the long tier with them.
 #
 # The runner is a disposable Debian machine that runs jobs as root, with git, Node.js, rustup, micromamba and docker.
 # Only pushes start this workflow, because jobs have the whole machine.
@@ -25,7 +25,7 @@ jobs:
       - run: .ci/run
       - id: long
         if: startsWith(github.ref, 'refs/tags/') || github.event_name == 'workflow_dispatch'
-        run: .ci/run long
+        run: deploy/release.sh programs && TROUPE_TEST_STAGED=1 .ci/run long
       - if: steps.long.outcome == 'success'
         uses: forgejo/upload-artifact@v4
         with:

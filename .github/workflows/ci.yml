@@ -1,4 +1,4 @@
-# The gate for each change. For a tag, or by hand, also the long tier, which runs deploy/release.sh and tries its files.
+# The gate for each change. For a tag, or by hand, also the programs of a release, and the long tier with them.
 name: CI
 on:
   pull_request:
@@ -30,7 +30,7 @@ jobs:
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
       - id: long
         if: startsWith(github.ref, 'refs/tags/') || github.event_name == 'workflow_dispatch'
-        run: sudo --preserve-env env "PATH=$PATH" .ci/run long
+        run: sudo --preserve-env env "PATH=$PATH" sh -c 'deploy/release.sh programs && TROUPE_TEST_STAGED=1 .ci/run long'
       - if: steps.long.outcome == 'success'
         uses: actions/upload-artifact@v4
         with:

@@ -45,11 +45,11 @@ def output(command):
 
 def linked_crates():
     tree = output(
-        "cargo tree --locked --edges normal,no-proc-macro --prefix none"
+        "cargo tree --locked --edges normal,no-proc-macro --prefix none --no-default-features --features jemalloc"
         " --target x86_64-unknown-linux-gnu --target aarch64-unknown-linux-gnu"
     )
     linked = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
-    packages = json.loads(output("cargo metadata --locked --format-version 1"))["packages"]
+    packages = json.loads(output("cargo metadata --locked --all-features --format-version 1"))["packages"]
     return [crate for crate in packages if crate["source"] and (crate["name"], crate["version"]) in linked]
 
 

@@ -8,6 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/machine.sh"
 tools=$(realpath "$2") platform=$(uname -m)-conda-linux-gnu
 libraries=$tools/$platform/sysroot/lib64
 with_old_glibc="$libraries/ld-2.28.so --library-path $libraries"
+[ "$debian" = bullseye ] || with_old_glibc=
 
 # Runs a script that increments the counter and prints it.
 counts() { # EXPECTED SCRIPT
@@ -48,4 +49,4 @@ counts 4 "tar -xf troupe-k2v-*.crate
         Ok(())
     }' >src/main.rs
     cargo run --quiet"
-echo "the archive's programs run with glibc 2.28, and serve the wheel, the npm package and the crate"
+echo "the archive's programs run${with_old_glibc:+ with glibc 2.28}, and serve the wheel, the npm package and the crate"

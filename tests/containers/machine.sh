@@ -1,6 +1,8 @@
 # A machine for the tests of a release: Debian 11 with systemd, without a network or the source. It is a container that is given
 # what the unit's sandbox takes, not all privileges: engines that run in containers themselves have none to give away.
 
+# Programs that deploy/release.sh has not compiled need a later release.
+debian=${TROUPE_TEST_DEBIAN:-bullseye}
 root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
 machine=troupe-test-machine-$$
 scratch=$(mktemp -d)
@@ -32,10 +34,10 @@ wait_for() { # WHAT COMMAND...
 
 # Replaces the machine with a new one, whose working folder is a copy of the release.
 start_machine() { # RELEASE DOCKER-OPTION...
-    local base=troupe-test-machine:bullseye
+    local base=troupe-test-machine:$debian
     if ! docker image inspect "$base" >/dev/null 2>&1; then
         mmdebstrap --quiet --variant apt --dpkgopt force-unsafe-io --include systemd-sysv,curl,openssl,man-db,bash-completion \
-            bullseye "$scratch/base.tar"
+            "$debian" "$scratch/base.tar"
         docker import "$scratch/base.tar" "$base" >/dev/null
     fi
     docker rm --force --volumes "$machine" >/dev/null 2>&1 || true

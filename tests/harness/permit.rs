@@ -59,10 +59,14 @@ fn wait_for_room(nodes: usize) -> MutexGuard<'static, ()> {
     }
 }
 
-/// The time for which the processors have been idle, summed over all of them.
+/// The time for which the processors have been idle or have run work of low priority, summed over all of them.
 fn idle_seconds() -> f64 {
-    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
-    uptime.split_whitespace().nth(1).and_then(|idle| idle.parse().ok()).unwrap_or_default()
+    const TICKS_PER_SECOND: f64 = 100.0;
+    let times = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    // The file begins with: cpu, user, nice, system, idle.
+    let ticks =
+        |field| times.split_whitespace().nth(field).and_then(|ticks| ticks.parse().ok()).unwrap_or(0.0);
+    (ticks(2) + ticks(4)) / TICKS_PER_SECOND
 }
 
 impl Drop for ClusterPermit {

@@ -66,7 +66,7 @@ pub(crate) fn start() {
         log::warn!("TROUPE_LOG_FORMAT is `{format}`: it can be `text` or `json`");
     }
     if cfg!(debug_assertions) {
-        log::warn!("this build is not optimised: for speed, use `cargo run --release`");
+        log::warn!("this build is not optimised: for production, build with `--release --features jemalloc`");
     }
 }
 
