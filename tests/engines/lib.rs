@@ -10,6 +10,7 @@ use actix::prelude::{Arbiter, ArbiterHandle, System};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item, Value};
@@ -63,7 +64,19 @@ pub fn with_cluster(story: impl AsyncFnOnce(Cluster)) {
 
 /// The same with this many nodes, of which the first ones have a capacity. Three replicas, or one of a single node.
 pub fn with_nodes(storage: u8, nodes: u8, story: impl AsyncFnOnce(Cluster)) {
-    System::new().block_on(async { story(Cluster::start(storage, nodes).await).await });
+    with_paused_time(async { story(Cluster::start(storage, nodes).await).await });
+}
+
+/// Time passes only while all actors wait. So the machine's speed decides no deadline, and not which replica is nearest.
+pub fn with_paused_time<T>(story: impl Future<Output = T>) -> T {
+    let runtime = || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_time().start_paused(true).build().expect("a runtime without threads")
+    };
+    System::with_tokio_rt(runtime).block_on(async {
+        simulate_clocks(WallMs(1_000_000));
+        story.await
+    })
 }
 
 fn layout(storage: u8, nodes: u8) -> Layout {

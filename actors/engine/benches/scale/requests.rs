@@ -2,17 +2,16 @@
 //! item.
 
 use crate::Figures;
+use actix::System;
 use troupe_causality::{Context, Value};
-use troupe_test_engines::{Cluster, with_nodes};
+use troupe_test_engines::Cluster;
 
 const REQUESTS: usize = 600;
 const VALUE_BYTES: usize = 256;
 
 pub(crate) fn measure(count: usize) -> Figures {
     let nodes = u8::try_from(count).unwrap();
-    let mut figures = Figures::new();
-    with_nodes(nodes, nodes, async |cluster| figures = measure_in(&cluster).await);
-    figures
+    System::new().block_on(async { measure_in(&Cluster::start(nodes, nodes).await).await })
 }
 
 async fn measure_in(cluster: &Cluster) -> Figures {

@@ -170,7 +170,6 @@ fn a_leader_with_a_full_disk_hands_its_proposal_over_and_then_gives_way() {
 #[test]
 fn a_replica_that_falls_silent_after_its_promise_is_not_waited_for() {
     with_cluster(async |cluster| {
-        tokio::time::pause();
         let [leader, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
         let leader_id = cluster.nodes[leader].id;
         let peers = [second, third].map(|at| &cluster.nodes[at]);

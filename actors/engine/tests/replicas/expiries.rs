@@ -7,7 +7,7 @@ use troupe_base::limits::{EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX, EXPIR
 use troupe_causality::{Context, Expiry, Value};
 use troupe_shard::ItemWrite;
 use troupe_store::Snapshot;
-use troupe_test_engines::{Cluster, partition, until, with_nodes};
+use troupe_test_engines::{Cluster, partition, until};
 
 /// A value that expired `at_ms` after 1970.
 fn expired(partition: &Partition, at_ms: usize) -> ItemWrite {
@@ -50,7 +50,9 @@ fn an_expiry_overtakes_the_backlogs_of_two_other_users() {
 
 #[test]
 fn a_long_index_omits_few_and_many_values_that_await_their_deletion() {
-    with_nodes(1, 1, async |cluster| {
+    // Paused time would not wait for the other thread.
+    System::new().block_on(async {
+        let cluster = Cluster::start(1, 1).await;
         for n in 0..EXPIRY_INDEX_LOOKUPS_MAX {
             let value = Value::Bytes(b"x"[..].into());
             cluster.write_to(0, &format!("u/ann/{n}"), "s", Context::empty(), value).await.unwrap();

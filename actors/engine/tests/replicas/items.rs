@@ -38,7 +38,6 @@ fn a_read_needs_a_majority() {
 #[test]
 fn a_slow_replica_is_not_waited_for() {
     with_cluster(async |cluster| {
-        tokio::time::pause();
         cluster.write(0, "key", Context::empty(), "value").await.expect("nothing fails here");
         let nodes = &cluster.nodes;
         for at in [0, 2] {

@@ -104,7 +104,6 @@ fn a_poller_that_cannot_subscribe_at_a_replica_that_it_read_begins_again_after_a
     with_cluster(async |cluster| {
         let (mut watch, _, readers) = subscribe_and_read_elsewhere(&cluster).await;
         cluster.network.sever(cluster.nodes[3].id, readers[0]);
-        tokio::time::pause();
         let began = tokio::time::Instant::now();
 
         cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
@@ -118,7 +117,6 @@ fn a_poller_begins_again_if_a_replica_that_it_read_does_not_answer_its_subscript
     with_cluster(async |cluster| {
         let (mut watch, _, readers) = subscribe_and_read_elsewhere(&cluster).await;
         cluster.network.cut(cluster.nodes[3].id, readers[0]);
-        tokio::time::pause();
         let began = tokio::time::Instant::now();
 
         cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
@@ -133,7 +131,6 @@ fn a_poller_begins_again_if_the_replica_of_its_own_node_has_lost_its_vote_since_
         let own = &cluster.nodes[0];
         own.shards.distrust(partition("pk").shard()).await.expect("the shard runs");
         let mut watch = own.replicas.subscribe(item("key")).await.expect("the other two are a quorum");
-        tokio::time::pause();
 
         own.replicas.subscribe_at_readers(&mut watch, &item("key"), &[own.id, cluster.nodes[1].id]).await;
         assert_eq!(watch.wait().now_or_never(), None, "it pauses first");

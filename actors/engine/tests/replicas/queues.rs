@@ -3,7 +3,6 @@
 
 use crate::conditional::{Leading, transaction, write_if};
 use crate::seeded::seeds;
-use actix::prelude::System;
 use futures_util::future::{join, join_all, join3};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -11,14 +10,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Value};
 use troupe_quorum::message::transaction::{TakeKind, TakeQuery, TransactionBody};
 use troupe_shard::{Condition, ShardLimits, WriteError};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::Cluster;
+use troupe_test_engines::{Cluster, with_paused_time};
 use troupe_test_kit::effort::tried;
 
 /// The seeds of each condition, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
@@ -79,14 +77,9 @@ pub(crate) fn simulate_with_limits<T: Send + 'static>(
     mutation: Option<Mutation>,
     story: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
 ) -> T {
-    let runtime = || {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        builder.enable_time().start_paused(true).build().expect("a runtime without threads")
-    };
     let run = move || {
-        System::with_tokio_rt(runtime).block_on(async move {
-            turn_on(mutation);
-            simulate_clocks(WallMs(1_000_000));
+        turn_on(mutation);
+        with_paused_time(async {
             story(Cluster::start_with_limits(replicas, replicas + 1, limits).await).await
         })
     };

@@ -1,6 +1,5 @@
 //! What a range read repairs before it answers, and how much it does before it yields.
 
-use actix::System;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,7 +16,7 @@ use troupe_quorum::range_read::deletion;
 use troupe_replication::Replicas;
 use troupe_shard::{ItemWrite, WritePlan};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, layout_of_copies, partition, with_cluster, with_nodes};
+use troupe_test_engines::{Cluster, layout_of_copies, partition, with_cluster, with_nodes, with_paused_time};
 use troupe_test_kit::layouts::held_by;
 use troupe_transport::{Services, Subsystem};
 
@@ -62,7 +61,7 @@ async fn refuse_the_repair(cluster: &Cluster, at: usize) {
 fn holds_only_without(mutation: Mutation, story: impl AsyncFn() -> bool) -> bool {
     let outcomes = [None, Some(mutation)].map(|mutation| {
         turn_on(mutation);
-        System::new().block_on(story())
+        with_paused_time(story())
     });
     turn_on(None);
     outcomes == [true, false]

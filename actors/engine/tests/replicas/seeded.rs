@@ -1,7 +1,6 @@
 //! The real shells under one seed: the engines of four nodes, on one thread, with paused time and
 //! links whose delays and faults are drawn from the seed. `docs/design/simulator.md` says what this covers and what it cannot.
 
-use actix::prelude::System;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use rand::rngs::StdRng;
@@ -12,12 +11,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_causality::Context;
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, partition, texts};
+use troupe_test_engines::{Cluster, partition, texts, with_paused_time};
 use troupe_test_kit::effort::tried;
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_transport::{Link, LinkState, NotSent, OnOutcome, Subsystem, Transport};
@@ -63,16 +61,11 @@ fn a_seed_gives_the_same_run_of_the_real_shells() {
 
 /// Runs one seed on a thread of its own, so that no thread-local state carries over, and returns its trace.
 fn run(seed: u64) -> Vec<String> {
-    let runtime = || {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        builder.enable_time().start_paused(true).build().expect("a runtime without threads")
-    };
-    let thread = std::thread::spawn(move || System::with_tokio_rt(runtime).block_on(simulate(seed)));
+    let thread = std::thread::spawn(move || with_paused_time(simulate(seed)));
     thread.join().unwrap_or_else(|_| panic!("seed {seed} failed"))
 }
 
 async fn simulate(seed: u64) -> Vec<String> {
-    simulate_clocks(WallMs(1_000_000));
     let run = Run::new(seed);
     let cluster = Cluster::start_with_anti_entropy(REPLICAS as u8, NODES as u8, |network, id| {
         Arc::new(SeededLinks { id, network: network.clone(), run: run.clone() })

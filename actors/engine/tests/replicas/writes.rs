@@ -59,7 +59,6 @@ fn a_cut_off_node_does_not_acknowledge_and_says_what_may_have_happened() {
 #[test]
 fn a_coordinator_that_falls_silent_leaves_an_unknown_outcome() {
     with_cluster(async |cluster| {
-        tokio::time::pause();
         let nodes = &cluster.nodes;
         let coordinate = cluster.write(3, "key", Context::empty(), "value");
         // Whichever replica is asked, its answer is lost with the link.
