@@ -80,16 +80,21 @@ rust_client() {
 
 # Checks that `cargo run` and `cargo test -p PACKAGE` need no dependency with other features than `cargo test --workspace`.
 one_build() {
-    local package tree=(cargo tree --locked --prefix none --format '{p} {f}' --no-dedupe)
-    "${tree[@]}" --workspace >"$scratch/workspace"
-    "${tree[@]}" --edges no-dev >"$scratch/others"
-    for package in $(cargo tree --locked --invert troupe-features --workspace --depth 1 --prefix none | cut -d ' ' -f 1); do
-        "${tree[@]}" --package "$package"
+    local package
+    features_of --workspace >"$scratch/workspace"
+    features_of --edges no-dev >"$scratch/others"
+    # The harness has no tests of its own.
+    for package in $(cargo tree --locked --workspace --depth 0 --prefix none | cut -d ' ' -f 1 | grep -vx troupe-harness); do
+        features_of --package "$package"
     done >>"$scratch/others"
     ! sort -u "$scratch/others" | grep -vxFf "$scratch/workspace" \
         || fail "the above are built twice: in tests/features/Cargo.toml, ask for the features that \`cargo tree --workspace\` shows"
     cargo tree --locked --edges no-dev --no-default-features --features jemalloc --format '{f}' >"$scratch/packaged"
     ! grep -E 'next-version|test-util' "$scratch/packaged" || fail "the packaged programs have features of the tests"
+}
+
+features_of() { # CARGO-TREE-ARGUMENT...
+    cargo tree --locked --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//'
 }
 
 # Provides what the tests with `#[ignore = "needs NEED"]` need, and sets $skips to the arguments that leave out
