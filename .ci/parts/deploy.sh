@@ -75,19 +75,19 @@ try_dashboard() { # FOLDER
 
 # The recipes for reverse proxies in docs/how-to/proxy.md.
 proxies() {
-    local name programs=()
+    local name proxies=()
     for name in nginx caddy haproxy; do
         if provide "$name"; then
-            programs+=("$(command -v "$name")")
+            proxies+=("$(command -v "$name")")
         else
             skip "the recipe for $name" "apt cannot install it"
         fi
     done
     if provide_conda traefik; then
-        programs+=("$(command -v traefik)")
+        proxies+=("$(command -v traefik)")
     else
         skip "the recipe for traefik" "Debian has no package, and micromamba is missing or cannot install it"
     fi
     program
-    tests/proxies/check.sh "$programs/troupe" "$programs/k2v-cli" "${programs[@]}"
+    tests/proxies/check.sh "$programs/troupe" "$programs/k2v-cli" "${proxies[@]}"
 }
