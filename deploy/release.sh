@@ -182,7 +182,7 @@ compile() { # ARCHITECTURE [RUSTFLAG...]
 train() {
     compile "$host" -Cprofile-generate
     rm -rf "$staging/counts"
-    LLVM_PROFILE_FILE=$staging/counts/%m.profraw cargo test --workspace --locked --bench gateway -- \
+    LLVM_PROFILE_FILE=$staging/counts/%m.profraw cargo test --profile checked --locked --bench gateway -- \
         --program "$compiled/troupe" --no-disk-probe --cluster 3 \
         --only read,insert,create,set,random,batch,scatter,range,poll-item,poll-range,counter,queue,refill,backup \
         --seconds 0.5 --rounds 1 --partitions 200 --claimed 1000 --span 1 --rest 1 \
