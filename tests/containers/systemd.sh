@@ -55,7 +55,7 @@ writable+=$(inside runuser -u troupe -- find /etc/troupe /etc/troupe.toml -writa
 # A new certificate, without a new process.
 shown() { inside sh -c 'openssl s_client -connect 127.0.0.1:3904 </dev/null 2>/dev/null | openssl x509 -noout -subject'; }
 first=$(pid)
-shown | grep -q first || fail "the port shows another certificate"
+shown | grep first >/dev/null || fail "the port shows another certificate"
 inside sh -euc 'rm /etc/troupe/*.pem; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=second \
     -keyout /etc/troupe/key.pem -out /etc/troupe/cert.pem 2>/dev/null; systemctl reload troupe'
 wait_for "the new certificate is shown" sh -c \
@@ -66,7 +66,7 @@ wait_for "the new certificate is shown" sh -c \
 inside sh -c "kill -STOP $first"
 wait_for "systemd starts a node that hung" sh -c "[ \$(systemctl show --property MainPID --value troupe) != $first ] &&
     [ \$(systemctl show --property MainPID --value troupe) != 0 ] && troupe healthcheck"
-inside troupe bucket list | grep -q data || fail "the bucket is gone"
+inside troupe bucket list | grep data >/dev/null || fail "the bucket is gone"
 
 # One that is killed, too.
 second=$(pid)
@@ -76,7 +76,7 @@ wait_for "systemd starts a node that was killed" sh -c "[ \$(systemctl show --pr
 
 inside systemctl stop troupe
 [ "$(inside systemctl show --property Result --value troupe)" = success ] || fail "it did not stop cleanly"
-inside journalctl --no-pager --unit troupe | grep -q 'SIGTERM' || fail "the log does not mention the stop"
+inside journalctl --no-pager --unit troupe | grep 'SIGTERM' >/dev/null || fail "the log does not mention the stop"
 
 # A clean restart keeps the store's epoch.
 epoch() { inside curl --silent --fail http://127.0.0.1:3903/metrics | grep '^troupe_store_epoch'; }
@@ -91,5 +91,5 @@ snapshot=$(inside troupe meta snapshot -q) || fail "there is no snapshot in anot
 inside sh -euc "systemctl stop troupe; rm -r /var/lib/troupe/store; runuser -u troupe -- cp -r $snapshot/store /var/lib/troupe/
     troupe meta new-cluster --yes; systemctl reset-failed troupe; systemctl start troupe" >/dev/null || fail "the new cluster does not start"
 wait_for "the new cluster serves" troupe healthcheck
-inside troupe bucket list | grep -q data || fail "the new cluster lacks the bucket"
+inside troupe bucket list | grep data >/dev/null || fail "the new cluster lacks the bucket"
 echo "systemd: started when it served, reloaded, started again after a hang and a kill, stopped cleanly, and restored"
