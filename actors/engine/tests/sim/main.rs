@@ -61,6 +61,9 @@ const SERIES_EXTENSION_MAX: u64 = 10;
 /// A restore brought back an older write. The oracle expected a poll to return it before the next write was acknowledged.
 const KEPT_SEED_OF_A_NODE: u64 = 16_457_560_910_562_178_303;
 
+/// The last checks took a minute of the nodes' uptime without their ticks, so a node seemed cut off.
+const KEPT_SEED_OF_CONDITIONAL_WRITES: u64 = 11_277_094_614_852_617_925;
+
 /// Seeds of clusters that found a bug.
 const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     // A writer id was closed while another replica was about to store a value of it, which a reader then saw vanish.
@@ -213,6 +216,9 @@ fn the_seeds_that_found_a_bug_keep_every_promise() {
     seeds.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
     let seeds = tried(&KEPT_SEEDS_OF_ANY_FACTOR[..], &KEPT_SEEDS_OF_ANY_FACTOR[..1]);
     seeds.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::whole()));
+    if tried(true, false) {
+        check(CONDITIONAL, KEPT_SEED_OF_CONDITIONAL_WRITES, &Shape::whole());
+    }
 }
 
 #[test]

@@ -190,9 +190,9 @@ impl Cluster {
         let before_us = self.scheduler.now_us();
         let Some(message) = self.scheduler.next() else { return Ok(false) };
         // Nodes do not tick during the last checks, and would seem to be cut off after a minute of slow requests.
-        let has_ticks = !self.is_settling() || before_us < self.entropy_until_us;
-        let busy_us_max = if has_ticks { self.stretched(BUSY_US_MAX) } else { BUSY_US_MAX };
-        self.busy_us += (self.scheduler.now_us() - before_us).min(busy_us_max);
+        if !self.is_settling() || before_us < self.entropy_until_us {
+            self.busy_us += (self.scheduler.now_us() - before_us).min(self.stretched(BUSY_US_MAX));
+        }
         self.members_go_on(self.scheduler.now_us());
         self.deliver(message)?;
         Ok(true)
