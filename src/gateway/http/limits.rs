@@ -22,9 +22,8 @@ pub(crate) const DRAINED_BODY_BYTES_MAX: u64 = 64 << 10;
 /// `RequestTimeout`.
 pub(crate) const BODY_GRACE_S: u64 = 20;
 
-/// The slowest pace at which a body may arrive after the grace, in bytes per second: 64 MiB in 70 minutes is not
-/// worth a connection, 64 MiB in 17 minutes is.
-pub(crate) const BODY_BYTES_PER_S_MIN: u64 = 64 << 10;
+/// The slowest pace at which a body may arrive after the grace, in bytes per second: that of a poor mobile link.
+pub(crate) const BODY_BYTES_PER_S_MIN: u64 = 8 << 10;
 
 /// The longest body that is hashed and parsed at once. A longer one waits for its account's turn on a busy worker.
 pub(super) const SHORT_BODY_BYTES_MAX: usize = 16 << 10;

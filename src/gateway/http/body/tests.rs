@@ -63,6 +63,22 @@ async fn a_body_that_stops_coming_is_given_up() {
 }
 
 #[actix_rt::test]
+async fn a_large_body_arrives_over_a_link_of_256_kbit_a_second() {
+    tokio::time::pause();
+    let thin = stream::iter(0..60).then(|_| async {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        Ok::<_, PayloadError>(Bytes::from_static(&[0; 32_000]))
+    });
+    let mut body = UnreadBody {
+        payload: Payload::Stream { payload: Box::pin(thin) },
+        announced: None,
+        received: 0,
+        budget: &BUDGET,
+    };
+    assert!(body.read(2 << 20, PAYER, too_large()).await.is_ok());
+}
+
+#[actix_rt::test]
 async fn a_body_that_breaks_off_is_no_body() {
     let broken = stream::iter([Ok(Bytes::from_static(b"ab")), Err(PayloadError::Incomplete(None))]);
     let mut body = UnreadBody {
