@@ -30,8 +30,11 @@ export interface BucketOptions {
   bucket: string
   /** Nodes of one cluster, such as `http://localhost:3904`. A string may list several, with commas between them. */
   endpoints: string | readonly string[]
-  /** A function is called before the first request, and again when its credentials have expired or were revoked. */
-  credentials: Credentials | (() => Credentials | Promise<Credentials>)
+  /**
+   * A function is called before the first request, and again when its credentials have expired or were revoked. After
+   * `timeout` its `signal` is aborted. It throws `Denied` if the user is to get none; any other failure is `Unavailable`.
+   */
+  credentials: Credentials | ((options: { signal: AbortSignal }) => Credentials | Promise<Credentials>)
   /** `garage` unless given. */
   region?: string
   /** How many milliseconds a node may be silent before an attempt fails: 30,000 unless given. */

@@ -5,6 +5,8 @@
 
 /** How long a node may be silent during a call. Then the attempt has failed. */
 const TIMEOUT = 30_000
+/** Timeout and deadline grow by the time that a request's body takes at this pace, the slowest that a node accepts. */
+const UPLOAD_BYTES_PER_SECOND_MIN = 8 << 10
 /** How long a probe may take: long enough for one lost SYN. */
 const PROBE_TIMEOUT = 3_000
 /** How long a call with a request id is repeated unless it is told, and how long the cluster keeps its outcome. */
@@ -140,6 +142,7 @@ export class Bucket {
     if (!bucket || !endpoints || !credentials) {
       throw new InvalidRequest('a Bucket needs a whole `url`, or the options `bucket`, `endpoints` and `credentials`')
     }
+    if (bucket.includes('://')) throw new InvalidRequest("the bucket's name is a URL: give that as the option `url`")
     this.name = bucket
     const list = typeof endpoints === 'string' ? endpoints.split(',') : endpoints
     this.#caller = new Caller(bucket, list.map(parseEndpoint), credentials, settings)
@@ -148,8 +151,10 @@ export class Bucket {
   static fromEnv(options) {
     checkCount('fromEnv', arguments, 1)
     const optional = (name) => (globalThis.Deno ? Deno.env.get(name) : globalThis.process?.env[name])?.trim() || undefined
-    const { url = optional('K2V_URL'), ...given } = checked('fromEnv', options, BUCKET)
-    options = { ...(url && parseUrl(url)), ...given }
+    const { url, ...given } = checked('fromEnv', options, BUCKET)
+    const named = (url ?? optional('K2V_URL')) && parseUrl(url ?? optional('K2V_URL'))
+    if (named && !url) checkAgreement(named, !given.endpoints && optional('K2V_ENDPOINT'), !given.bucket && optional('K2V_BUCKET'))
+    options = { ...named, ...given }
     const required = (name) => {
       if (optional(name)) return optional(name)
       throw new InvalidRequest(`${name} is not set: \`troupe dev\` prints the variables that a client needs`)
@@ -1419,6 +1424,9 @@ const SINGLE_WRITE = 'single write'
 /** The refusals that the cluster records for a request id. They hold for every copy of the request. */
 const RECORDED_REFUSALS = ['PreconditionFailed', 'QuotaExceeded', 'TooManyConcurrentValues', 'EntityTooLarge']
 
+/** The code of an answer that is not a node's, but that of a proxy or a captive portal. */
+const FOREIGN = 'InvalidResponse'
+
 /** The refusals that new temporary credentials cure. */
 const ENDED_CREDENTIALS = ['ExpiredToken', 'RevokedToken']
 
@@ -1449,6 +1457,16 @@ function parseUrl(url) {
   } catch {
     const form = 'k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION'
     throw new InvalidRequest(`K2V_URL must look like ${form}, with k2vs for TLS: percent-encode @ / ? # and % within a part`)
+  }
+}
+
+/** Throws if the older variables, as far as they are given, contradict the options that `K2V_URL` stands for. */
+function checkAgreement(named, endpoints, bucket) {
+  if (endpoints && !endpoints.split(',').some((text) => named.endpoints.includes(parseEndpoint(text).origin))) {
+    throw new InvalidRequest('K2V_URL and K2V_ENDPOINT name different servers: unset one of them')
+  }
+  if (bucket && named.bucket && bucket !== named.bucket) {
+    throw new InvalidRequest('K2V_URL and K2V_BUCKET name different buckets: unset one of them')
   }
 }
 
@@ -1496,27 +1514,21 @@ class Caller {
 
   /** Makes a call, and parses its successful answer. */
   call(call, parse) {
-    return this.#repeat(call, async (endpoint, request, timeout) => {
-      const exchange = await this.#send(endpoint, request, timeout)
-      try {
-        const answer = await exchange.answer()
-        const isMissingItem = call.safety === READ && answer.status === 404 && answer.headers.has(TOKEN)
-        if (answer.ok || isMissingItem || (call.wait && answer.status === 304)) return parsing(call, () => parse(answer))
-        throw refusal(call, answer)
-      } catch (error) {
-        throw error === call.signal?.reason ? error : inAnswer(exchange.response, error)
-      }
-    })
+    return this.#repeat(call, (endpoint, request, timeout) => this.#attempt(endpoint, request, timeout, parse))
   }
 
   /** Makes a call, and returns its `Exchange` with the body unread. */
   openStream(call) {
     return this.#repeat(call, async (endpoint, request) => {
       const exchange = await this.#send(endpoint, request, WATCH_SILENCE_MAX)
-      if (!exchange.response.ok) throw inAnswer(exchange.response, refusal(call, await exchange.answer()))
-      if (exchange.response.headers.get('content-type')?.startsWith('text/event-stream')) return exchange
-      exchange.close()
-      throw new Unavailable(`${endpoint.origin} does not serve event streams`, { code: 'InvalidResponse' })
+      const { ok, headers } = exchange.response
+      if (!ok) throw inAnswer(exchange.response, this.#refusal(call, await exchange.answer()))
+      if (!headers.get('content-type')?.startsWith('text/event-stream')) {
+        exchange.close()
+        throw new Unavailable(`${endpoint.origin} does not serve event streams`, { code: FOREIGN })
+      }
+      this.#noteNode(headers)
+      return exchange
     })
   }
 
@@ -1533,19 +1545,23 @@ class Caller {
     return new Date(Date.now() + this.#clockOffset)
   }
 
-  /** The credentials. Concurrent calls share one request to a function that provides them. */
-  async credentials() {
+  /** The credentials. Concurrent calls share one call of their function, and wait for it for at most `timeout`. */
+  async credentials(timeout = this.#timeout, signal = undefined) {
     if (typeof this.#source !== 'function') return this.#source
-    const provide = async () => {
-      const credentials = await this.#source()
+    const provide = async (signal) => {
+      const credentials = await this.#source({ signal })
       if (isCredentials(credentials)) return credentials
-      throw new InvalidRequest('the function for `credentials` must return `accessKeyId` and `secretAccessKey`')
+      throw new TypeError('their function must return `accessKeyId` and `secretAccessKey`')
     }
-    this.#credentials ??= provide().catch((cause) => {
+    this.#credentials ??= within(this.#timeout, undefined, provide).catch((cause) => {
       this.#credentials = undefined
-      throw cause instanceof K2VError ? cause : new Unavailable(`there are no credentials: ${cause}`, { cause })
+      throw cause
     })
-    return this.#credentials
+    const shared = this.#credentials
+    return within(timeout, signal, () => shared).catch((cause) => {
+      signal?.throwIfAborted()
+      throw cause instanceof Denied ? cause : new Unavailable(`there are no credentials: ${cause}`, { code: 'NoCredentials', cause })
+    })
   }
 
   async presign(method, partitionKey, sortKey, seconds) {
@@ -1556,14 +1572,18 @@ class Caller {
   }
 
   async #repeat(call, attempt) {
-    const attempts = new Attempts(call, this.#timeout, call.deadline ?? this.#deadline)
     // Before the first `await`, after which a browser has lost the caller's context.
     const traceparent = this.#traceparent?.()
     const newRequest = () => ({ ...call, traceparent, ...call.withId?.(`${this.now().getTime()}-${randomName()}`) })
+    let request = newRequest()
+    const attempts = new Attempts(request, this.#timeout, call.deadline ?? this.#deadline)
     await this.#survey(call.signal)
-    for (let request = newRequest(); ; ) {
+    for (;;) {
       let endpoint = this.#current
+      // An upload on a slow link can look like a frozen node, so after a failure it gets its time.
+      if (attempts.count) request.staysUntil = performance.now() + uploadTime(request)
       try {
+        await this.credentials(attempts.allow(this.#timeout), call.signal)
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX)) endpoint = await this.#findAnswering(endpoint, call.signal)
         return await attempt(endpoint, request, attempts.timeout())
       } catch (error) {
@@ -1587,12 +1607,40 @@ class Caller {
     }
   }
 
+  async #attempt(endpoint, call, timeout, parse) {
+    const exchange = await this.#send(endpoint, call, timeout)
+    try {
+      const answer = await exchange.answer()
+      const isMissingItem = call.safety === READ && answer.status === 404 && answer.headers.has(TOKEN)
+      if (!answer.ok && !isMissingItem && !(call.wait && answer.status === 304)) throw this.#refusal(call, answer)
+      const result = parsing(call, () => parse(answer))
+      this.#noteNode(answer.headers)
+      return result
+    } catch (error) {
+      throw error === call.signal?.reason ? error : inAnswer(exchange.response, error)
+    }
+  }
+
+  #refusal(call, answer) {
+    const error = refusal(call, answer)
+    if (error.code !== FOREIGN) this.#noteNode(answer.headers)
+    return error
+  }
+
+  /** Learns from an answer that is known to be a node's. */
+  #noteNode(headers) {
+    this.#knowsCluster = true
+    const skew = Date.parse(headers.get('date')) - this.now()
+    if (Math.abs(skew) > CLOCK_SKEW_MAX) this.#clockOffset += skew
+  }
+
   #isSilent(endpoint, time) {
     return this.#endpoints.length > 1 && performance.now() - endpoint.answeredAt > time
   }
 
   /** Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is no reason. */
-  async #isFrozen(endpoint, { wait, signal }) {
+  async #isFrozen(endpoint, { wait, signal, staysUntil = 0 }) {
+    if (performance.now() < staysUntil) return false
     if (!this.#isSilent(endpoint, Math.min((wait ?? 0) + SILENCE_MAX / 2, POLL_SILENCE_MAX))) return false
     return endpoint !== (await this.#findAnswering(endpoint, signal).catch(() => endpoint))
   }
@@ -1618,8 +1666,13 @@ class Caller {
     const over = new AbortController()
     const probe = { ...search([], over.signal), isProbe: true }
     const ask = async (endpoint) => {
-      const answer = await (await this.#send(endpoint, probe, Math.min(this.#timeout, PROBE_TIMEOUT))).answer()
-      if (answer.status >= 500 || answer.status === 408) throw inAnswer(answer, refusal(probe, answer))
+      await this.#attempt(endpoint, probe, Math.min(this.#timeout, PROBE_TIMEOUT), ({ text }) => [...JSON.parse(text)]).catch((error) => {
+        // A refusal also proves that the endpoint is up.
+        if (error?.status && !isTransient(error)) return
+        // Bytes have arrived, but a plain write must not take them for a sign of health.
+        if (error?.status || error?.code === FOREIGN) endpoint.answeredAt = -Infinity
+        throw error
+      })
       return endpoint
     }
     callerSignal?.throwIfAborted()
@@ -1641,7 +1694,7 @@ class Caller {
     const path = this.#path(call.partitionKey)
     const query = Object.entries(call.query).filter(([, value]) => value != null)
     const bodyHash = await sha256(call.body ?? new Uint8Array())
-    const signer = new Signer(await this.credentials(), this.#region, this.now())
+    const signer = new Signer(await this.credentials(Math.min(timeout, this.#timeout), call.signal), this.#region, this.now())
     const unsigned = { ...call.headers, host: endpoint.host, 'x-amz-content-sha256': bodyHash }
     // `fetch` sets the host itself.
     const { host: _, ...headers } = await signer.headers(call.method, path, query, unsigned, bodyHash)
@@ -1652,9 +1705,6 @@ class Caller {
     if (isName(call.traceparent) && isPrintable(call.traceparent)) headers.traceparent = call.traceparent
     const exchange = new Exchange(endpoint, call, timeout, isMovable(call) && !call.isProbe && (() => this.#isFrozen(endpoint, call)))
     await exchange.send(`${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`, headers)
-    this.#knowsCluster = true
-    const skew = Date.parse(exchange.response.headers.get('date')) - this.now()
-    if (Math.abs(skew) > CLOCK_SKEW_MAX) this.#clockOffset += skew
     return exchange
   }
 
@@ -1693,6 +1743,8 @@ class Attempts {
   unknown
   #call
   #timeout
+  /** How long the call may take without any fault. */
+  #wait
   #share = Infinity
   #end = Infinity
   #corrections = 0
@@ -1700,9 +1752,10 @@ class Attempts {
   #isPending = false
 
   constructor(call, timeout, deadline) {
+    this.#wait = (call.wait ?? 0) + uploadTime(call)
     if (call.safety === IDENTIFIED_WRITE) {
       this.#share = Math.max(deadline * ATTEMPT_TIME.share, ATTEMPT_TIME.shortest)
-      this.#end = performance.now() + Math.min(deadline + (call.wait ?? 0), DEADLINE.longest)
+      this.#end = performance.now() + Math.min(deadline + this.#wait, DEADLINE.longest)
     }
     // The last attempt needs its share too: a write that is cut short has an unknown outcome.
     this.throttle = new Throttle(performance.now() + deadline * (1 - ATTEMPT_TIME.share))
@@ -1712,7 +1765,7 @@ class Attempts {
 
   /** How long the node of the next attempt may be silent. */
   timeout() {
-    return this.allow(Math.min(this.#timeout, this.#share * (this.count ? 2 : 1)) + (this.#call.wait ?? 0))
+    return this.allow(Math.min(this.#timeout, this.#share * (this.count ? 2 : 1)) + this.#wait)
   }
 
   /** `time`, or less if the deadline is nearer. */
@@ -1727,7 +1780,8 @@ class Attempts {
     if (error instanceof OutcomeUnknown) this.unknown = error
     if (safety === IDENTIFIED_WRITE) {
       if (RECORDED_REFUSALS.includes(error.code)) throw error
-      if (isTransient(error) && (this.unknown || error.status)) this.#isPending = true
+      const wasTurnedAway = error.code === FOREIGN && error.status < 500
+      if (isTransient(error) && (this.unknown || (error.status && !wasTurnedAway))) this.#isPending = true
     }
     const isCurable = isTransient(error) || (isCorrected && ++this.#corrections < ATTEMPTS_MAX)
     const awaitsCluster = safety === IDENTIFIED_WRITE && knowsCluster && error.code !== 'TooManyWaits'
@@ -1856,6 +1910,11 @@ function wasNotSent(error) {
   return causes.every(isConnecting) || `${error.message} ${error.cause?.message}`.includes('client error (Connect)')
 }
 
+/** How long a call's body may take to reach a node. `fetch` and the buffers on the way hide its progress. */
+function uploadTime({ body }) {
+  return Math.floor((body?.length ?? 0) / UPLOAD_BYTES_PER_SECOND_MIN) * 1000
+}
+
 /** Whether a call leaves a silent node. Others wait for their answer, so they go only to a node that has just answered. */
 function isMovable({ safety }) {
   return safety === READ || safety === IDENTIFIED_WRITE
@@ -1887,36 +1946,58 @@ function parsing(call, parse) {
     return parse()
   } catch (cause) {
     if (cause instanceof K2VError) throw cause
-    throw lost(call, `the answer is not what a Troupe node sends: ${cause.message}`, { code: 'InvalidResponse', cause })
+    throw lost(call, `the answer is not what a Troupe node sends: ${cause.message}`, { code: FOREIGN, cause })
   }
 }
 
 function refusal(call, { status, headers, text }) {
-  let [code, message, failed, serverTime, region] = ['', `the answer has the status ${status}`, []]
+  let [code, message, failed, serverTime, region] = [FOREIGN, `${status} from something that is no node: check any proxy, and the network's login`, []]
   try {
     const body = JSON.parse(text)
-    if (body.code) [code, message] = [body.code, `${status} ${body.code}: ${body.message}`]
+    if (isName(body.code)) [code, message] = [body.code, `${status} ${body.code}: ${body.message}`]
     if (code === 'RequestTimeTooSkewed' && new Date(body.serverTime * 1000) > 0) serverTime = body.serverTime
     if (code === 'AuthorizationHeaderMalformed' && isName(body.region)) region = body.region
     failed = (body.failed ?? []).map(({ pk, sk, ct, ...rest }) => ({ partitionKey: pk, sortKey: sk, token: ct, ...rest }))
   } catch {
     // A proxy's error page: the status is enough.
   }
-  if (status === 412) return new PreconditionFailed(message, failed)
   if (status === 429) {
     const seconds = clamp(Number(headers.get('retry-after')) || 0, RETRY_AFTER_SECONDS.shortest, RETRY_AFTER_SECONDS.longest)
     return new SlowDown(`over the rate limit: try again in ${seconds} s (${message})`, seconds)
   }
   const details = { code, status }
+  if (status >= 500) {
+    const isUnapplied = [507, 511].includes(status) || headers.get('x-troupe-applied') === 'no'
+    return isUnapplied ? new Unavailable(message, details) : lost(call, message, details)
+  }
+  // No repetition gets a request past a proxy for which it is too large.
+  if (status === 408 || (code === FOREIGN && ![413, 414, 431].includes(status))) return new Unavailable(message, details)
+  if (status === 412) return new PreconditionFailed(message, failed)
   if (status === 401 || status === 403) return Object.assign(new Denied(message, details), serverTime && { serverTime })
-  if ([408, 507].includes(status) || headers.get('x-troupe-applied') === 'no') return new Unavailable(message, details)
-  if (status >= 500 && status !== 501) return lost(call, message, details)
   return Object.assign(new InvalidRequest(message, details), region && { region })
 }
 
 /** A random pause whose bound doubles with each failure, so that clients that failed together return apart. */
 function backoff(failures, { base, longest }, signal) {
   return pause(Math.random() * Math.min(longest, base * 2 ** (failures - 1)), signal)
+}
+
+/** The result of `task`, unless `time` passes or `signal` is aborted first. The task gets a signal that tells it so. */
+async function within(time, signal, task) {
+  signal?.throwIfAborted()
+  const over = new AbortController()
+  const abort = () => over.abort(signal.reason)
+  const timer = setTimeout(() => over.abort(new Error(`no answer within ${time} ms`)), time)
+  signal?.addEventListener('abort', abort)
+  try {
+    return await new Promise((resolve, reject) => {
+      over.signal.addEventListener('abort', () => reject(over.signal.reason))
+      task(over.signal).then(resolve, reject)
+    })
+  } finally {
+    clearTimeout(timer)
+    signal?.removeEventListener('abort', abort)
+  }
 }
 
 function pause(time, signal) {

@@ -17,6 +17,7 @@ writes pass. After `all:`, reads meet the faults too. The script `dead` refuses 
     unavailable   answers 503 without it
     full, deny    answer 507 and 403
     skew          answers that it is an hour earlier
+    portal        answers 200 with HTML, dated 1970; `redirect`, `missing` and `blocked` do so with 302, 404 and 403
 
 The node gets the request in the others:
 
@@ -24,6 +25,7 @@ The node gets the request in the others:
     bad-gateway   answers 502
     garble        answers 200 with HTML
     far           adds 100 ms
+    thin          passes the request's body and the answer's at 256 kbit/s
     repeat        sends the request twice, and passes the second answer on
     trace         answers 400 without `traceparent`, and otherwise rewrites that header
     limit         answers 414 to a URL, and 431 to a header, of more than 2,048 bytes
@@ -49,17 +51,23 @@ LINE_BYTES_MAX = 2048
 # Less than the quarter of the longest deadline, after which a client leaves a node without a probe.
 FREEZE_SECONDS = 120
 OPEN_TO_PAGES = [("access-control-allow-origin", "*"), ("access-control-expose-headers", "*")]
+PAGE = [("content-type", "text/html"), ("date", "Thu, 01 Jan 1970 00:00:00 GMT")]
+THIN_BYTES_PER_SECOND = 32_000
 REFUSALS = {
-    "freeze": (403, []),
+    "freeze": (403, [], b'{"code": "AccessDenied", "message": ""}'),
     "timeout": (408, []),
     "slow": (429, [("retry-after", "1")]),
     "stop": (429, [("retry-after", "3600")]),
     "refuse": (503, [("x-troupe-applied", "no")]),
     "unavailable": (503, []),
-    "full": (507, []),
-    "deny": (403, []),
+    "full": (507, [], b'{"code": "InsufficientStorage", "message": ""}'),
+    "deny": (403, [], b'{"code": "AccessDenied", "message": ""}'),
+    "portal": (200, PAGE, b"<h1>Log in</h1>"),
+    "redirect": (302, [*PAGE, ("location", "/login")], b"<h1>Found</h1>"),
+    "missing": (404, PAGE, b"<h1>Not Found</h1>"),
+    "blocked": (403, PAGE, b"<h1>Forbidden</h1>"),
 }
-OTHER_FAULTS = "pass reset skew lose bad-gateway garble far repeat trace limit compress plain misdate".split()
+OTHER_FAULTS = "pass reset skew lose bad-gateway garble far thin repeat trace limit compress plain misdate".split()
 
 
 class Script:
@@ -112,7 +120,7 @@ class Handler(BaseHTTPRequestHandler):
 class FaultyProxy(Handler):
     def relay(self) -> None:
         body, fault = self.body(), self.fault()
-        time.sleep({"freeze": FREEZE_SECONDS, "far": 0.1}.get(fault, 0))
+        time.sleep({"freeze": FREEZE_SECONDS, "far": 0.1, "thin": len(body) / THIN_BYTES_PER_SECOND}.get(fault, 0))
         if fault == "reset":
             self.close_connection = True
             self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -140,6 +148,11 @@ class FaultyProxy(Handler):
             self.answer(200, OPEN_TO_PAGES, b"<html>")
         elif fault == "bad-gateway":
             self.answer(502, OPEN_TO_PAGES, b"<h1>Bad Gateway</h1>")
+        elif fault == "thin":
+            self.begin(response.status, headers, ("content-length", str(len(content))))
+            for start in range(0, len(content), 4096):
+                self.wfile.write(content[start : start + 4096])
+                time.sleep(4096 / THIN_BYTES_PER_SECOND)
         elif fault == "compress":
             self.answer_compressed(response, content)
         else:
@@ -162,7 +175,7 @@ class FaultyProxy(Handler):
         if fault == "skew":
             return 403, [], json.dumps({"code": "RequestTimeTooSkewed", "serverTime": int(time.time()) - 3600}).encode()
         if fault == "trace" and "traceparent" not in self.headers:
-            return 400, []
+            return 400, [], b'{"code": "InvalidRequest", "message": ""}'
         if fault == "limit" and len(self.path) > LINE_BYTES_MAX:
             return 414, []
         if fault == "limit" and any(len(value) > LINE_BYTES_MAX for value in self.headers.values()):

@@ -78,6 +78,8 @@ async fn the_library_has_the_behaviours_of_every_client() {
         delegated_limits_apply(&bucket, &endpoints[0]);
         revoked_credentials_are_denied(&bucket, &endpoints[0]);
         faults_have_the_listed_outcomes(&cluster);
+        foreign_answer_is_an_outage(&cluster);
+        slow_transfer_does_not_time_out(&cluster);
         nearest_endpoint_is_preferred(&cluster);
         endless_waits_outlast_an_outage(&cluster);
         iterated_job_is_renewed();
@@ -745,6 +747,34 @@ async fn faults_have_the_listed_outcomes(partition: &Partition, cluster: &Cluste
         }
     }))
     .await;
+}
+
+async fn foreign_answer_is_an_outage(partition: &Partition, cluster: &Cluster) {
+    let (away, proxy) = behind_proxy(partition, cluster, "all:missing+");
+    assert_eq!(class(away.set("s", "v").await), ErrorClass::Unavailable);
+    proxy.set_script("pass");
+    let mut events = bucket_at(cluster, &proxy.endpoint).watch_partitions([partition.key()]);
+    partition.set("before", "v").await.unwrap();
+    until_seen(&mut events, &[&format!("{} before", partition.key())]).await;
+    proxy.set_script("all:portal,redirect,missing,blocked");
+    proxy.cut();
+    partition.set("after", "v").await.unwrap();
+    until_seen(&mut events, &[&format!("{} after", partition.key())]).await;
+}
+
+async fn slow_transfer_does_not_time_out(partition: &Partition, cluster: &Cluster) {
+    let value = Bytes::from(vec![7; 200_000]);
+    partition.set("down", &value).await.unwrap();
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "all:thin+");
+    let key = &cluster.credentials;
+    let brief = Duration::from_secs(5);
+    let builder = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
+    let client =
+        builder.request_timeout(brief).retry(RetryPolicy { deadline: brief, ..RetryPolicy::default() });
+    let thin = client.build().unwrap().bucket(BUCKET).partition(partition.key());
+    let (written, read) = tokio::join!(async { thin.set("up", &value).await }, thin.get("down"));
+    assert_eq!((written.is_ok(), proxy.writes()), (true, 1), "{written:?}");
+    assert_eq!(read.unwrap().value().unwrap(), Some(&value));
 }
 
 async fn nearest_endpoint_is_preferred(partition: &Partition, cluster: &Cluster) {

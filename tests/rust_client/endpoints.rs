@@ -260,16 +260,37 @@ fn connection_urls_are_those_of_the_vectors() {
 }
 
 #[test]
+fn a_url_in_the_wrong_place_is_refused_without_its_secret() {
+    const URL: &str = "k2v://GK1:hush@localhost:1/bucket";
+    let program = Program::nowhere().with("K2V_ENDPOINT", "http://localhost:1").with("K2V_BUCKET", "b");
+    let program = program.with("AWS_ACCESS_KEY_ID", "GK1").with("AWS_SECRET_ACCESS_KEY", "s");
+    let lines =
+        ["", "doctor ", "ls ", "ls --endpoint=", "copy --to-profile "].map(|line| format!("{line}{URL}"));
+    let mut runs: Vec<_> = lines.iter().map(|line| program.run(line)).collect();
+    runs.push(program.run("--debug --endpoint http://GK1:hush@localhost:1 doctor"));
+    for name in ["K2V_ENDPOINT", "K2V_BUCKET", "K2V_PROFILE", "AWS_ACCESS_KEY_ID"] {
+        runs.push(program.with(name, URL).run("--debug doctor"));
+    }
+    for ran in runs {
+        assert!(ran.code == 2 && !ran.printed().contains("hush"), "{ran:?}");
+    }
+}
+
+#[test]
 fn the_url_that_troupe_prints_replaces_the_other_variables() {
     let node = Node::dev();
     let url = &node.exports["K2V_URL"];
     let foreign = Program::nowhere().with("AWS_REGION", "eu-west-1").with("AWS_SESSION_TOKEN", "foreign");
-    let program =
-        foreign.with("AWS_ACCESS_KEY_ID", "AKIA").with("K2V_ENDPOINT", "http://nowhere").with("K2V_URL", url);
+    let program = foreign
+        .with("AWS_ACCESS_KEY_ID", "AKIA")
+        .with("K2V_ENDPOINT", &node.exports["K2V_ENDPOINT"])
+        .with("K2V_URL", url);
     program.ok("set p s v");
     assert!(!program.ok("--debug doctor").printed().contains(&node.credentials.secret));
     let ambiguous = program.with("K2V_BUCKET", "other").run("rm --all-partitions --yes");
     assert!(ambiguous.code == 2 && ambiguous.err.contains("different buckets"), "{ambiguous:?}");
+    let ambiguous = program.with("K2V_ENDPOINT", "http://elsewhere").run("set p s w");
+    assert!(ambiguous.code == 2 && ambiguous.err.contains("different servers"), "{ambiguous:?}");
 
     let target = Program::at(&node, "target");
     let created = node.cli.run(&["key", "create", "app"]);

@@ -100,6 +100,12 @@ pub(crate) enum Command {
 
 /// Parses the command line.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut words = arguments.iter().take_while(|word| *word != "--").map(|word| word.to_string_lossy());
+    if words.any(|word| word.contains("k2v://") || word.contains("k2vs://")) {
+        // Any other error would repeat it, with its secret.
+        let message = "a connection URL is no argument: put it into K2V_URL, or after -- if it is data";
+        return Err(command().error(clap::error::ErrorKind::InvalidValue, message));
+    }
     let mut matches = help::with_groups(command())
         .try_get_matches_from(arguments)
         .map_err(|error| explain(error, command(), arguments))?;

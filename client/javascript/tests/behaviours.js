@@ -696,6 +696,26 @@ const waitingBehaviours = {
     await Promise.all(faults.flatMap((fault) => [check(fault, 'get'), check(fault, 'incr'), check(fault, 'insert')]))
   },
 
+  async foreign_answer_is_an_outage(fixture) {
+    await fails(Unavailable, async () => (await fixture.behind('all:missing+')).set('a', '1'))
+    const [endpoint] = await fixture.faulty(['pass'])
+    const watch = fixture.open({ endpoints: endpoint }).watch([fixture.key])
+    await untilReady(watch)
+    await fixture.control(`/script/${new URL(endpoint).port}/all:portal,redirect,missing,blocked`)
+    await fixture.control(`/cut/${new URL(endpoint).port}`)
+    await fixture.items.set('after', '1')
+    while ((await next(watch)).kind !== 'item');
+    await watch.return()
+  },
+
+  async slow_transfer_does_not_time_out(fixture) {
+    const value = 'x'.repeat(200_000)
+    await fixture.items.set('down', value)
+    const thin = await fixture.behind('all:thin+', { timeout: 5_000, deadline: 5_000 })
+    const [read] = await Promise.all([thin.get('down'), thin.set('up', value)])
+    equal([read.text(), (await fixture.items.get('up')).text()], [value, value])
+  },
+
   async nearest_endpoint_is_preferred(fixture) {
     const [far, near] = await fixture.faulty(['all:far+', 'pass'])
     const items = fixture.open({ endpoints: [far, near] }).partition(fixture.key)

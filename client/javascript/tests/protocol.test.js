@@ -69,11 +69,18 @@ test('connection URLs are those of the vectors', async () => {
         assert.throws(() => new Bucket({ url }), (error) => /must look like/.test(error.message) && !inspect(error).includes('hush'), url)
         continue
       }
-      Object.assign(env, { K2V_URL: url, K2V_BUCKET: 'other', AWS_REGION: 'eu-west-1', AWS_SESSION_TOKEN: 'foreign' })
+      Object.assign(env, { K2V_URL: url, K2V_BUCKET: bucket ?? 'other', K2V_ENDPOINT: '', AWS_REGION: 'eu-west-1', AWS_SESSION_TOKEN: 'foreign' })
       const credentials = { accessKeyId: keyId, secretAccessKey: secret, sessionToken }
       const expected = new Bucket({ endpoints: endpoint, bucket: bucket ?? 'other', region, credentials })
       assert.deepEqual(await requests(Bucket.fromEnv()), await requests(expected), url)
       assert.ok(!inspect(Bucket.fromEnv()).includes('hush'))
+      assert.throws(() => Bucket.fromEnv({ bucket: url }), (error) => /is a URL/.test(error.message) && !inspect(error).includes('hush'))
+      env.K2V_ENDPOINT = `${endpoint.split(',').at(-1)}/`
+      Bucket.fromEnv()
+      env.K2V_BUCKET = 'third'
+      if (bucket) assert.throws(() => Bucket.fromEnv(), /different buckets/)
+      env.K2V_ENDPOINT = 'http://elsewhere'
+      assert.throws(() => Bucket.fromEnv(), /different servers/)
     }
   } finally {
     Object.assign(Date, { now })
@@ -186,7 +193,7 @@ test('a lost lock has the refusal of its renewal as its cause', async () => {
 test('a waiting lock outlasts a restart of all nodes', async () => {
   let attempts = 0
   const answer = () => {
-    if (++attempts === 1) return Response.json({ failed: [{ sk: 'a', ct: 't', reason: 'condition' }] }, { status: 412 })
+    if (++attempts === 1) return Response.json({ code: 'PreconditionFailed', failed: [{ sk: 'a', ct: 't', reason: 'condition' }] }, { status: 412 })
     if (attempts <= 11) throw new TypeError('fetch failed', { cause: { syscall: 'connect' } })
     return Response.json({ results: [{ etag: '"e"', existed: true, revision: 7 }] })
   }
@@ -204,7 +211,7 @@ test('a watch resumes from the last complete event', () => {
   const resumed = []
   const events = ': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
   const answer = (url, { body }) => {
-    if (resumed.push([url.host, JSON.parse(body).lastEventId]) === 2) return new Response('', { status: 403 })
+    if (resumed.push([url.host, JSON.parse(body).lastEventId]) === 2) return Response.json({ code: 'AccessDenied' }, { status: 403 })
     const singleBytes = ReadableStream.from([...events].map((character) => Uint8Array.of(character.charCodeAt(0))))
     return new Response(singleBytes, { headers: { 'content-type': 'text/event-stream' } })
   }
@@ -222,6 +229,20 @@ test('expired credentials are renewed by their function', () => {
   const answer = (_, { headers }) => (headers['x-amz-security-token'] === '1' ? expired() : new Response('["eA=="]', ITEM))
   const read = async (kv) => assert.deepEqual([(await kv.partition('p').get('a')).text(), issued], ['x', 2])
   return answeredBy(answer, (kv) => read(kv).then(() => read(kv)), { credentials: () => ({ ...KEY, sessionToken: `${++issued}` }) })
+})
+
+test('a function for credentials that hangs or fails is an outage', async () => {
+  const signals = []
+  const hang = ({ signal }) => new Promise(() => signals.push(signal))
+  const answer = () => new Response('["eA=="]', ITEM)
+  const read = (kv, options) => kv.partition('p').get('a', options)
+  const aborted = (kv) => assert.rejects(read(kv, { signal: AbortSignal.timeout(1) }), { name: 'TimeoutError' })
+  await answeredBy(answer, aborted, { credentials: hang, timeout: 2_000 })
+  const failures = [hang, () => ({ error: 503 }), () => Promise.reject(new OutcomeUnknown('busy'))]
+  const credentials = (options) => failures.shift()?.(options) ?? KEY
+  await answeredBy(answer, async (kv) => assert.equal((await read(kv)).text(), 'x'), { credentials, timeout: 50 })
+  assert.ok(signals.at(-1).aborted)
+  await answeredBy(answer, (kv) => assert.rejects(read(kv), Denied), { credentials: () => Promise.reject(new Denied('signed out')) })
 })
 
 /** Expects `call` to be refused by the client itself, with this message. A stream is started. */

@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, ExitStack, closing, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from email.message import Message
 from pathlib import Path
 from typing import Any, TypeVar, cast
 from unittest import mock
@@ -778,6 +779,38 @@ class WaitingBehaviours(Behaviours):
         cases = [(fault, call) for fault in FAULTS for call in ("get", "incr", "insert") if call in fault]
         with ThreadPoolExecutor(len(cases)) as pool:
             list(pool.map(check, *zip(*cases, strict=True)))
+
+    def test_foreign_answer_is_an_outage(self) -> None:
+        self.assertRaises(k2v.Unavailable, self.behind("all:missing+").set, "a", "1")
+        port = (endpoint := control("/endpoint/pass")).rpartition(":")[2]
+        with closing(self.open([endpoint])[self.key].watch()) as watch:
+            until_ready(watch)
+            control(f"/script/{port}/all:portal,redirect,missing,blocked")
+            control(f"/cut/{port}")
+            self.items.set("after", "1")
+            self.assertEqual(next(change.item.sort_key for change in watch if change.kind == "item"), "after")
+
+    def test_slow_transfer_does_not_time_out(self) -> None:
+        value, thin = bytes(200_000), self.behind("all:thin+", timeout=5, deadline=5)
+        self.items.set("down", value)
+        with ThreadPoolExecutor(1) as pool:
+            read = pool.submit(thin.get, "down")
+            thin.set("up", value)
+        self.assertEqual((read.result().value(), self.items.get("up").value()), (value, value))
+
+    def test_ended_credentials_are_renewed_by_their_function(self) -> None:
+        def issue() -> Credentials:
+            if next(calls) == 1:
+                raise HTTPError("", 503, "busy", Message(), None)
+            return self.kv.delegate(expires_in=600, prefix=self.key)
+
+        calls = itertools.count()
+        with closing(self.open(key=cast(Credentials, issue))[self.key].watch()) as watch:
+            until_ready(watch)
+            self.kv.revoke(self.key)
+            while next(watch).kind != "ready":
+                pass
+        self.assertGreaterEqual(next(calls), 3)
 
     def test_nearest_endpoint_is_preferred(self) -> None:
         far, near = control("/endpoint/all:far+"), control("/endpoint/pass")

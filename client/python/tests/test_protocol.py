@@ -14,11 +14,12 @@ import threading
 import time
 import traceback
 import unittest
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Any
 from unittest import mock
 from urllib.parse import parse_qsl
 
@@ -30,6 +31,7 @@ VECTORS = Path(__file__).parents[3] / "tests/vectors/sigv4"
 
 KEY = k2v.Credentials("id", "secret")
 OK = b"HTTP/1.1 200 OK\r\nconnection: close\r\n"
+EMPTY_TAKE = b'\r\n{"items": []}'
 
 
 class Protocol(unittest.TestCase):
@@ -177,7 +179,7 @@ class Protocol(unittest.TestCase):
         def answer(body: bytes) -> Iterable[bytes]:
             resumed.append(json.loads(body)["lastEventId"])
             if len(resumed) == 2:
-                return [b"HTTP/1.1 403 Forbidden\r\n\r\n"]
+                return [b'HTTP/1.1 403 Forbidden\r\n\r\n{"code": "AccessDenied", "message": ""}']
             events = b': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
             return [OK, b"content-type: text/event-stream\r\n\r\n", *(bytes([byte]) for byte in events)]
 
@@ -217,7 +219,8 @@ class Protocol(unittest.TestCase):
 
     def test_connection_urls_are_those_of_the_vectors(self) -> None:
         for vector in json.loads((VECTORS.parent / "urls.json").read_bytes()):
-            with self.subTest(vector["url"]), mock.patch.dict(os.environ, K2V_URL=vector["url"], K2V_BUCKET="other"):
+            variables = {"K2V_URL": vector["url"], "K2V_BUCKET": "other", "K2V_ENDPOINT": vector.get("endpoint", "")}
+            with self.subTest(vector["url"]), mock.patch.dict(os.environ, variables):
                 if "endpoint" not in vector:
                     with self.assertRaisesRegex(k2v.InvalidRequest, "must look like") as refusal:
                         k2v.Bucket.from_url(vector["url"])
@@ -227,7 +230,48 @@ class Protocol(unittest.TestCase):
                 self.assertEqual((kv.name, kv._caller._region), (vector["bucket"] or "other", vector["region"]))
                 self.assertEqual(",".join(endpoint.origin for endpoint in kv._caller._endpoints), vector["endpoint"])
                 key = k2v.Credentials(vector["keyId"], vector["secret"], vector["sessionToken"])
-                self.assertEqual(kv._caller.credentials, key)
+                self.assertEqual(kv._caller.credentials.get_now(), key)
+                self.assertRaisesRegex(k2v.InvalidRequest, "^[^:]*is a URL[^@]*$", k2v.Bucket.from_env, vector["url"])
+                if vector["bucket"]:
+                    self.assertRaisesRegex(k2v.InvalidRequest, "different buckets", k2v.Bucket.from_env)
+                os.environ["K2V_ENDPOINT"] = "http://elsewhere"
+                self.assertRaisesRegex(k2v.InvalidRequest, "different servers", k2v.Bucket.from_env)
+
+    def test_a_function_for_credentials_that_hangs_or_fails_is_an_outage(self) -> None:
+        url, never = f"http://{self.serve(lambda _: [OK, EMPTY_TAKE])}", threading.Event()
+        self.addCleanup(never.set)
+        steps: Iterator[Any] = iter([never.wait, mock.Mock(side_effect=OSError), dict])
+        self.assertEqual(k2v.Bucket("b", url, lambda: next(steps, lambda: KEY)(), timeout=2)["p"].take(), [])
+        denied = k2v.Bucket("b", url, mock.Mock(side_effect=k2v.Denied("signed out")))
+        self.assertRaises(k2v.Denied, denied["p"].take)
+
+        async def concurrent_calls_share_one() -> None:
+            async def issue() -> k2v.Credentials:
+                await asyncio.sleep(delays.pop(0))
+                return KEY
+
+            delays = [3600, 0.1]
+            items = k2v.AsyncBucket("b", url, issue, timeout=2)["p"]
+            self.assertEqual(await asyncio.gather(items.take(), items.take(), items.take()), [[], [], []])
+
+        asyncio.run(concurrent_calls_share_one())
+
+    def test_a_dead_address_costs_one_short_turn(self) -> None:
+        port = int(self.serve(lambda _: [OK, EMPTY_TAKE]).partition(":")[2])
+        addresses = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port)) for host in ("127.0.0.2", "127.0.0.1")]
+        connect, lost = socket.socket.connect, []
+
+        def unless_dead(tcp: socket.socket, target: tuple[str, int]) -> None:
+            if target[0] == "127.0.0.2":
+                lost.append(tcp.gettimeout())
+                raise TimeoutError
+            connect(tcp, target)
+
+        items = self.enterContext(k2v.Bucket("b", f"http://node:{port}", KEY))["p"]
+        with mock.patch("socket.getaddrinfo", return_value=addresses):
+            self.enterContext(mock.patch.object(socket.socket, "connect", unless_dead))
+            self.assertEqual([items.take(), items.take(), items.take()], [[], [], []])
+        self.assertEqual(lost, [0.25])
 
     @mock.patch("troupe_k2v._limits.WAIT_GRACE", 0.1)
     def test_frozen_nodes_end_a_finite_wait_after_the_grace(self) -> None:

@@ -212,6 +212,11 @@ impl Call {
         call.with_json(&WireQuery { range, timeout: timeout.map(whole_seconds), seen_marker: seen })
     }
 
+    /// How long the body may take to reach the server. Buffers on the way hide its progress from the client.
+    pub(crate) fn upload_time(&self) -> Duration {
+        Duration::from_secs(self.body.len() as u64 / limits::UPLOAD_BYTES_PER_S_MIN)
+    }
+
     /// A small read of the same bucket, which probes whether a server responds.
     pub(crate) fn probe(&self) -> Self {
         let bucket = self.path.split('/').nth(1).unwrap_or_default();
@@ -337,6 +342,9 @@ fn check_options(op: &BatchInsert) -> Result<(), InvalidArgument> {
 fn bucket_path(bucket: &str) -> Result<String, InvalidArgument> {
     if bucket.is_empty() {
         return Err(InvalidArgument::EmptyBucket);
+    }
+    if bucket.contains("://") {
+        return Err(InvalidArgument::UrlAsBucket);
     }
     let mut path = String::from("/");
     sign::encode_segment_into(&mut path, bucket);

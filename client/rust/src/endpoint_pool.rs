@@ -135,7 +135,7 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidArgument> {
-        let uri: Uri = text.parse().map_err(InvalidArgument::EndpointSyntax)?;
+        let uri: Uri = text.parse().map_err(|_| InvalidArgument::Endpoint)?;
         let is_tls = match uri.scheme() {
             Some(scheme) if *scheme == Scheme::HTTP => false,
             Some(scheme) if *scheme == Scheme::HTTPS => true,

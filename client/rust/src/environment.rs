@@ -26,7 +26,7 @@ impl K2vClient {
     /// ```
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if one of the variables is not set or not UTF-8, or as [`new`](Self::new).
+    /// [`Error::InvalidArgument`] if a variable is not set, not UTF-8 or contradicts `K2V_URL`, or as [`new`](Self::new).
     pub fn from_env() -> Result<Self, Error> {
         ClientBuilder::from_env()?.build()
     }
@@ -36,7 +36,7 @@ impl ClientBuilder {
     /// A builder for the server and access key in the environment: see [`K2vClient::from_env`].
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if one of the variables is not set or not UTF-8.
+    /// As [`K2vClient::from_env`].
     pub fn from_env() -> Result<Self, Error> {
         Ok(Self::from_url(&settings(&|name| env::var(name))?))
     }
@@ -56,7 +56,7 @@ impl Bucket {
     /// The bucket that `K2V_URL` names, or else `K2V_BUCKET`, at the server of [`K2vClient::from_env`].
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if one of the variables is not set or not UTF-8, or as [`K2vClient::new`].
+    /// As [`K2vClient::from_env`].
     pub fn from_env() -> Result<Self, Error> {
         let url = settings(&|name| env::var(name))?;
         let named = || required(&|name| env::var(name), "K2V_BUCKET", "the name of the bucket");
@@ -75,7 +75,15 @@ impl Bucket {
 
 fn settings(read: Read<'_>) -> Result<ConnectionUrl, InvalidArgument> {
     if let Some(url) = optional(read, "K2V_URL")? {
-        return url.parse();
+        let url: ConnectionUrl = url.parse()?;
+        let contradiction = |other, what| InvalidArgument::Contradiction { url: "K2V_URL", other, what };
+        if optional(read, "K2V_ENDPOINT")?.is_some_and(|endpoints| !url.shares_a_node_with(&endpoints)) {
+            return Err(contradiction("K2V_ENDPOINT", "servers"));
+        }
+        return match (&url.bucket, optional(read, "K2V_BUCKET")?) {
+            (Some(own), Some(other)) if *own != other => Err(contradiction("K2V_BUCKET", "buckets")),
+            _ => Ok(url),
+        };
     }
     Ok(ConnectionUrl {
         endpoint: required(
@@ -137,8 +145,17 @@ mod tests {
         assert!(scope(&client).starts_with("GK1/") && scope(&client).contains("/elsewhere/k2v/"));
         let without_region: Vec<_> = COMPLETE.into_iter().filter(|(name, _)| *name != "AWS_REGION").collect();
         assert!(scope(&built(&without_region).unwrap()).contains("/garage/k2v/"));
-        let with_url = scope(&built(&[&COMPLETE[..], &[("K2V_URL", "k2v://GK2:s@h")]].concat()).unwrap());
+        let with_url =
+            scope(&built(&[&COMPLETE[..], &[("K2V_URL", "k2v://GK2:s@localhost:1")]].concat()).unwrap());
         assert!(with_url.starts_with("GK2/") && with_url.contains("/garage/k2v/"));
+    }
+
+    #[test]
+    fn a_variable_that_contradicts_the_url_is_refused() {
+        for other in [("K2V_ENDPOINT", "http://h:1"), ("K2V_BUCKET", "c")] {
+            let refused = built(&[("K2V_URL", "k2v://GK2:s@h/b"), other]).unwrap_err().to_string();
+            assert!(refused.contains(&format!("{} name different", other.0)), "{refused}");
+        }
     }
 
     #[test]

@@ -318,7 +318,7 @@ pub struct RemoteError {
     pub etag: Option<ETag>,
     /// The items whose conditions or additions failed.
     pub failed: Vec<FailedCondition>,
-    /// Whether the server has stated that it stored nothing: by `x-troupe-applied: no`, or by a 408.
+    /// Whether nothing was stored, as `x-troupe-applied: no` or the status says.
     pub is_unapplied: bool,
     /// The server's time in Unix seconds, if it refused the request because the clocks are too far apart.
     pub server_time: Option<u64>,
@@ -331,6 +331,12 @@ pub struct RemoteError {
 }
 
 impl RemoteError {
+    /// Whether the answer is not a K2V server's, but that of a proxy or a captive portal: it has no code.
+    #[must_use]
+    pub fn is_foreign(&self) -> bool {
+        self.code.is_empty()
+    }
+
     pub(super) fn pause(&self) -> Duration {
         self.retry_after.unwrap_or_default().clamp(limits::RETRY_AFTER_MIN, limits::RETRY_AFTER_MAX)
     }
@@ -388,9 +394,11 @@ pub enum FailureReason {
 impl fmt::Display for RemoteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.status.as_u16())?;
-        if !self.code.is_empty() {
-            write!(f, " {}", self.code)?;
-        }
+        write!(
+            f,
+            " {}",
+            if self.is_foreign() { "from something that is no K2V server" } else { &self.code }
+        )?;
         if !self.message.is_empty() {
             write!(f, ": {}", self.message)?;
         }
@@ -400,10 +408,13 @@ impl fmt::Display for RemoteError {
 
 impl std::error::Error for RemoteError {}
 
-/// Classifies an error response by its code, or by its status if a proxy responded without a code.
+/// Classifies an error response. A foreign one is an outage, unless it names the request's size or rate.
 impl From<RemoteError> for Error {
     fn from(remote: RemoteError) -> Self {
         let kind = match (remote.status.as_u16(), remote.code.as_str()) {
+            (413 | 414 | 431, _) | (400, "KeyTooLong") => Self::TooLarge,
+            (429, _) => Self::SlowDown,
+            (408 | 502..=504, _) | (_, "") => Self::Unavailable,
             (404, "NoSuchBucket") => Self::NoSuchBucket,
             (404, "NoSuchKey") => Self::NoSuchKey,
             (403, "RequestTimeTooSkewed") => Self::ClockSkew,
@@ -412,11 +423,8 @@ impl From<RemoteError> for Error {
             (400, "AuthorizationHeaderMalformed") => Self::WrongRegion,
             (400, "CausalityToken" | "InvalidCausalityToken") => Self::InvalidToken,
             (400, "SeenMarkerExpired") => Self::MarkerExpired,
-            (413, _) | (400, "KeyTooLong") => Self::TooLarge,
             (409, "TooManyConcurrentValues") => Self::Conflict,
             (412, _) => Self::PreconditionFailed,
-            (429, _) => Self::SlowDown,
-            (408 | 502..=504, _) => Self::Unavailable,
             (507, _) => Self::InsufficientStorage,
             (400..=499, _) => Self::InvalidRequest,
             _ => Self::Server,
@@ -473,12 +481,7 @@ pub enum InvalidResponse {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidArgument {
-    /// The endpoint is not a URL.
-    #[error(
-        "the endpoint is not a URL of the form `http://host:port` or `https://host:port`, nor several with commas between them"
-    )]
-    EndpointSyntax(#[source] http::uri::InvalidUri),
-    /// The endpoint has no scheme, another one than `http` and `https`, no host, or an invalid port.
+    /// The endpoint is not an `http` or `https` URL with a host and a valid port.
     #[error(
         "the endpoint is not a URL of the form `http://host:port` or `https://host:port`, nor several with commas between them"
     )]
@@ -492,6 +495,16 @@ pub enum InvalidArgument {
          percent-encode @ / ? # and % within a part"
     )]
     ConnectionUrl,
+    /// Two environment variables contradict each other.
+    #[error("{url} and {other} name different {what}: unset one of them")]
+    Contradiction {
+        /// The variable of the connection URL.
+        url: &'static str,
+        /// The other variable.
+        other: &'static str,
+        /// `servers` or `buckets`.
+        what: &'static str,
+    },
     /// An environment variable that a client is made from is not set, or empty.
     #[error("the environment variable {name} is not set: give it {meaning}")]
     MissingVariable {
@@ -530,6 +543,9 @@ pub enum InvalidArgument {
     /// A bucket name is empty.
     #[error("the bucket name is empty")]
     EmptyBucket,
+    /// A URL was given as a bucket name. Sending it would put its secret into logs.
+    #[error("the bucket name is a URL: open that with `Bucket::from_url`")]
+    UrlAsBucket,
     /// A partition key is empty.
     #[error("the partition key is empty")]
     EmptyPartitionKey,
@@ -626,7 +642,7 @@ mod tests {
     fn error_responses_are_classified_by_code_and_status() {
         check(404, "NoSuchKey", Error::NoSuchKey);
         check(404, "NoSuchBucket", Error::NoSuchBucket);
-        check(404, "", Error::InvalidRequest);
+        check(404, "", Error::Unavailable);
         check(403, "AccessDenied", Error::AccessDenied);
         check(403, "QuotaExceeded", Error::QuotaExceeded);
         check(403, "RequestTimeTooSkewed", Error::ClockSkew);

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-/// How long one attempt may take, from the first byte sent to the last byte received. Polls get
-/// their own poll time on top. The caller sees [`Error::Timeout`](crate::Error::Timeout).
+/// How long a server may be silent during a call. The caller sees [`Error::Timeout`](crate::Error::Timeout).
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Timeout and deadline grow by the time that a request's body takes at this pace, the slowest that Troupe accepts.
+pub const UPLOAD_BYTES_PER_S_MIN: u64 = 8 << 10;
 
 /// How long connecting (TCP and TLS) may take: long enough for one lost SYN on a slow link, which is sent again after a second.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -46,6 +46,20 @@ impl ConnectionUrl {
         url
     }
 
+    /// Whether one of these endpoints, with commas between them, is among the URL's.
+    #[must_use]
+    pub fn shares_a_node_with(&self, endpoints: &str) -> bool {
+        let parsed = |list| cleaned(list).split(',').filter_map(|text| Endpoint::parse(cleaned(text)).ok());
+        parsed(endpoints).any(|other| parsed(&self.endpoint).any(|own| own.as_str() == other.as_str()))
+    }
+
+    /// Whether a text holds a URL of any scheme with a user and a secret, so that no message may repeat it.
+    #[must_use]
+    pub fn is_secret_in(text: &str) -> bool {
+        let user = text.split_once("://").and_then(|(_, rest)| rest.split_once('@')?.0.split_once(':'));
+        user.is_some_and(|(name, _)| !name.contains('/'))
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let (scheme, rest) = match text.split_once("://")? {
             ("k2v", rest) => ("http", rest),

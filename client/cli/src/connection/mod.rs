@@ -9,7 +9,7 @@ mod profile;
 use crate::failure::Failure;
 use clap::Args;
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
-use k2v_client::{ConnectionUrl, K2vClient, RepeatWrites, RetryPolicy, limits};
+use k2v_client::{ConnectionUrl, InvalidArgument, K2vClient, RepeatWrites, RetryPolicy, limits};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -114,6 +114,9 @@ pub(crate) fn with_url(
     let mut parts = BTreeMap::new();
     if let Some(url) = env(names.url) {
         let url = url.parse::<ConnectionUrl>().map_err(|error| Failure::Settings(error.to_string()))?;
+        if env(names.endpoint).is_some_and(|endpoints| !url.shares_a_node_with(&endpoints)) {
+            return Err(contradiction(names, names.endpoint, "servers"));
+        }
         parts.extend([
             (names.endpoint, Some(url.endpoint)),
             (names.region, Some(url.region)),
@@ -124,6 +127,21 @@ pub(crate) fn with_url(
         ]);
     }
     Ok(move |name: &str| parts.get(name).cloned().unwrap_or_else(|| env(name)))
+}
+
+fn contradiction(names: Names, other: &'static str, what: &'static str) -> Failure {
+    Failure::Settings(InvalidArgument::Contradiction { url: names.url, other, what }.to_string())
+}
+
+/// Refuses a setting that holds a URL with a secret, because messages repeat settings.
+fn refuse_secret(setting: &str, names: Names) -> Result<(), Failure> {
+    if ConnectionUrl::is_secret_in(setting) {
+        return Err(Failure::Settings(format!(
+            "a setting holds a URL with a secret: only {} may",
+            names.url
+        )));
+    }
+    Ok(())
 }
 
 /// Resolves the settings. `remark` is called with warnings.
@@ -138,10 +156,7 @@ pub(crate) fn resolve(
     let env = with_url(names, env)?;
     // In `K2V_BUCKET=other k2v-cli rm …`, the URL's bucket was not meant.
     if meant_bucket.is_some() && meant_bucket != env(names.bucket) {
-        let Names { url, bucket, .. } = names;
-        return Err(Failure::Settings(format!(
-            "{url} and {bucket} name different buckets: unset one of them"
-        )));
+        return Err(contradiction(names, names.bucket, "buckets"));
     }
     let named_secret = named.secret().map_err(|error| Failure::Settings(error.to_string()))?;
     let default_secret = default.secret().map_err(|error| Failure::Settings(error.to_string()))?;
@@ -154,7 +169,7 @@ pub(crate) fn resolve(
     // A session token belongs to the secret beside it, and would spoil any other.
     let is_secret_from_environment =
         options.secret.is_none() && named_secret.is_none() && env(names.secret).is_some();
-    Ok(Connection {
+    let connection = Connection {
         endpoint: first([&options.endpoint, &named.endpoint, &env(names.endpoint), &default.endpoint])
             .ok_or_else(|| missing("the server's address", "--endpoint http://HOST:PORT", names.endpoint))?,
         region: first([&options.region, &named.region, &env(names.region), &default.region])
@@ -172,7 +187,13 @@ pub(crate) fn resolve(
         bucket: first([&options.bucket, &named.bucket, &env(names.bucket), &default.bucket]),
         ca_file: options.ca_file.clone().or(named.ca_file).or(default.ca_file),
         request_timeout: timeout.map(Duration::from_secs),
-    })
+    };
+    for shown in
+        [&connection.endpoint, &connection.region, &connection.key_id].into_iter().chain(&connection.bucket)
+    {
+        refuse_secret(&shown.value, names)?;
+    }
+    Ok(connection)
 }
 
 /// The value of the first of the four sources that has one, in order of precedence.
@@ -196,6 +217,7 @@ fn profiles(
 ) -> Result<(Profile, Profile), Failure> {
     let usage = |error: profile::ProfileError| Failure::Settings(error.to_string());
     let name = options.profile.clone().or_else(|| env(names.profile));
+    refuse_secret(name.as_deref().unwrap_or_default(), names)?;
     let Some(path) = profile::path(env) else {
         return match name {
             Some(name) => Err(Failure::Settings(format!(
@@ -318,7 +340,7 @@ pub(crate) struct ConnectionOptions {
     /// Trust the certificate authorities in this PEM file instead of the system's
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// How long one request may take, in seconds [default: 30]; a write that is applied once, or a call beyond a rate
+    /// How long the server may be silent, in seconds [default: 30]; a write that is applied once, or a call beyond a rate
     /// limit, has four times as long [default: 60]
     #[arg(long, global = true, value_name = "SECS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) request_timeout: Option<u64>,

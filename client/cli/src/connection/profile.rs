@@ -42,7 +42,7 @@ pub(crate) struct Profile {
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) bucket: Option<String>,
     pub(crate) ca_file: Option<PathBuf>,
-    /// How long one request may take, in seconds.
+    /// How long the server may be silent, in seconds.
     pub(crate) request_timeout: Option<u64>,
 }
 

@@ -238,6 +238,7 @@ impl From<&Error> for Exit {
             | Error::InsufficientStorage(_)
             | Error::Connect { .. }
             | Error::Tls { .. }
+            | Error::InvalidResponse(..)
             | Error::Disconnected(..) => Self::Unavailable,
             Error::Timeout { .. } => Self::Timeout,
             Error::InvalidArgument(_) | Error::InvalidToken(_) => Self::Usage,
@@ -272,6 +273,8 @@ pub(crate) enum CallKind {
 
 const CHECK_ENDPOINT: &str =
     "Check the endpoint (--endpoint, K2V_URL or K2V_ENDPOINT), and that the server runs.";
+
+const FOREIGN: &str = "Check any proxy, and whether the network wants a login. The S3 and admin APIs have other ports than K2V.";
 
 const SHORTEN_KEYS: &str = "Shorten the keys: the server's limits are in its manual.";
 
@@ -334,6 +337,7 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::TooLarge(_), CallKind::Write) => {
             "Split the value, or ask the operator to raise the server's limit."
         }
+        (Error::Unavailable(remote), _) if remote.is_foreign() => FOREIGN,
         (Error::Unavailable(_) | Error::Disconnected(..), CallKind::Read) => {
             "Try again; if it persists, check the server's log."
         }
@@ -351,9 +355,7 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::ResponseTooLarge { .. }, CallKind::Read) => {
             "Ask for less at once: a narrower range, or fewer items."
         }
-        (Error::InvalidResponse(..), _) => {
-            "Is the endpoint that of a K2V API? The S3 and admin APIs have other ports."
-        }
+        (Error::InvalidResponse(..), _) => FOREIGN,
         _ => return None,
     })
 }

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import inspect
 import socket
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator
@@ -12,9 +13,23 @@ from . import _bucket, _lock, _partition, _queue, _rate_limit
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._calls import Caller
-from ._effects import Admit, Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream, Watchdog
+from ._effects import (
+    Admit,
+    Ask,
+    Connect,
+    Effect,
+    Emit,
+    Pause,
+    Receive,
+    Resolve,
+    Send,
+    Steps,
+    Stream,
+    Watchdog,
+    in_thread,
+)
 from ._errors import K2VError
-from ._signals import TERMINATION, reraise_if_from_handler
+from ._signals import TERMINATION
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -75,8 +90,16 @@ async def _perform(caller: Caller, effect: Effect) -> object:
             finally:
                 if guard:
                     guard.cancel()
+    elif isinstance(effect, Resolve):
+        async with asyncio.timeout(effect.timeout):
+            return await loop.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM)
     elif isinstance(effect, Connect):
         return await _connect(loop, effect)
+    elif isinstance(effect, Ask):
+        answer = loop.create_task(_ask(effect.function))
+        # Cancelling the wait cancels the task too.
+        await asyncio.wait_for(asyncio.gather(answer, return_exceptions=True), effect.timeout)
+        return answer
     elif isinstance(effect, Pause):
         await asyncio.sleep(effect.seconds)
     return None
@@ -92,20 +115,18 @@ async def _guard(caller: Caller, is_frozen: Watchdog, limit: asyncio.Timeout) ->
 
 async def _connect(loop: asyncio.AbstractEventLoop, effect: Connect) -> socket.socket:
     """A plain socket. Unlike a transport, it is known to the event loop only while a call waits for it."""
-    failure = OSError(f"{effect.host} has no address")
-    for family, kind, protocol, _, address in await loop.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM):
-        try:
-            with ExitStack() as unless_connected:
-                tcp = unless_connected.enter_context(socket.socket(family, kind, protocol))
-                tcp.setblocking(False)
-                async with asyncio.timeout(effect.timeout):
-                    await loop.sock_connect(tcp, address)
-                unless_connected.pop_all()
-                return tcp
-        except OSError as error:
-            reraise_if_from_handler(error)
-            failure = error
-    raise failure
+    with ExitStack() as unless_connected:
+        tcp = unless_connected.enter_context(socket.socket(*effect.address[:3]))
+        tcp.setblocking(False)
+        async with asyncio.timeout(effect.timeout):
+            await loop.sock_connect(tcp, effect.address[4])
+        unless_connected.pop_all()
+        return tcp
+
+
+async def _ask(function: Callable[[], object]) -> object:
+    result = await asyncio.wrap_future(in_thread(function))
+    return await result if inspect.isawaitable(result) else result
 
 
 async def _elements(caller: Caller, stream: Stream[T]) -> AsyncGenerator[T, None]:

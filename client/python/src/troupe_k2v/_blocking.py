@@ -11,7 +11,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from . import _bucket, _lock, _partition, _queue, _rate_limit
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._effects import Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream
+from ._effects import Ask, Connect, Effect, Emit, Pause, Receive, Resolve, Send, Steps, Stream, in_thread
 from ._errors import K2VError
 from ._signals import TERMINATION, reraise_if_from_handler
 
@@ -43,8 +43,13 @@ def _perform(effect: Effect) -> object:
         effect.socket.sendall(effect.data)
     elif isinstance(effect, Receive):
         return _receive(effect)
+    elif isinstance(effect, Resolve):
+        return socket.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM)
     elif isinstance(effect, Connect):
         return _connect(effect)
+    elif isinstance(effect, Ask):
+        (answer := in_thread(effect.function)).exception(effect.timeout)
+        return answer
     elif isinstance(effect, Pause):
         time.sleep(effect.seconds)
     return None
@@ -66,20 +71,12 @@ def _receive(effect: Receive) -> bytes:
 
 
 def _connect(effect: Connect) -> socket.socket:
-    """`socket.create_connection` would take a signal handler's `TimeoutError` as a reason to try the next address."""
-    failure = OSError(f"{effect.host} has no address")
-    for family, kind, protocol, _, address in socket.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM):
-        try:
-            with ExitStack() as unless_connected:
-                tcp = unless_connected.enter_context(socket.socket(family, kind, protocol))
-                tcp.settimeout(effect.timeout)
-                tcp.connect(address)
-                unless_connected.pop_all()
-                return tcp
-        except OSError as error:
-            reraise_if_from_handler(error)
-            failure = error
-    raise failure
+    with ExitStack() as unless_connected:
+        tcp = unless_connected.enter_context(socket.socket(*effect.address[:3]))
+        tcp.settimeout(effect.timeout)
+        tcp.connect(effect.address[4])
+        unless_connected.pop_all()
+        return tcp
 
 
 def _elements(stream: Stream[T]) -> Generator[T, None, None]:

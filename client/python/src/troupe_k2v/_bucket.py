@@ -15,6 +15,7 @@ from . import _limits as limits
 from . import _wire as wire
 from ._arguments import OMITTED, Duration, Omitted
 from ._calls import Answer, Call, Caller, Endpoint, Safety
+from ._credentials import Provider
 from ._effects import Steps, Stream
 from ._errors import InvalidRequest, K2VError
 from ._items import Change, Item, PartitionInfo, Version, Write
@@ -43,7 +44,7 @@ class BaseBucket:
         self,
         name: str,
         endpoints: str | Sequence[str],
-        credentials: Credentials,
+        credentials: Credentials | Provider,
         region: str = "garage",
         *,
         timeout: float = limits.TIMEOUT,
@@ -52,6 +53,10 @@ class BaseBucket:
         traceparent: Callable[[], str | None] | None = None,
     ) -> None:
         """`timeout` is how many seconds a node may be silent. `tls` replaces the system's settings for `https`.
+
+        `credentials` may be a function, for an `AsyncBucket` also an `async` one. It is called before the first
+        request, and again when its credentials have expired or were revoked. It runs in a thread of its own, and is
+        awaited for at most `timeout`. It raises `Denied` if the user is to get none; other failures are `Unavailable`.
 
         `deadline` is how long a transaction, a conditional write or a take is repeated, at most ten minutes. The time
         that a take is asked to wait does not count. It also bounds how long any call waits beyond a rate limit.
@@ -73,6 +78,10 @@ class BaseBucket:
         """The bucket `name`, or else that of `K2V_URL` or `K2V_BUCKET`, by the variables that `troupe dev` prints."""
         if url := _optional("K2V_URL"):
             bucket, endpoints, key, region = _parse_url(url)
+            if (others := _optional("K2V_ENDPOINT")) and not _origins(others) & _origins(endpoints):
+                raise InvalidRequest("K2V_URL and K2V_ENDPOINT name different servers: unset one of them")
+            if bucket and name is OMITTED and _optional("K2V_BUCKET") not in (None, bucket):
+                raise InvalidRequest("K2V_URL and K2V_BUCKET name different buckets: unset one of them")
         else:
             bucket, endpoints, region = "", _required("K2V_ENDPOINT"), _optional("AWS_REGION") or "garage"
             key = Credentials(
@@ -117,7 +126,7 @@ class BaseBucket:
         ):
             if limit is not OMITTED:
                 policy[field] = arguments.count(name, limit, least=1)
-        return derive(self._caller.credentials, policy)
+        return derive(self._caller.credentials.get_now(), policy)
 
     # Without this, Python would iterate by calling `__getitem__` with 0, 1, 2 and so on.
     __iter__ = None
@@ -236,6 +245,11 @@ def _parse_url(url: str) -> tuple[str, str, Credentials, str]:
         "K2V_URL must look like k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION, with k2vs for TLS: "
         "percent-encode @ / ? # and % within a part"
     )
+
+
+def _origins(endpoints: str) -> set[str]:
+    # An empty context, because loading the system's certificates is slow.
+    return {Endpoint(text, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)).origin for text in endpoints.split(",")}
 
 
 def _optional(variable: str) -> str | None:

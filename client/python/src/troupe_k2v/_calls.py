@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 from . import _arguments as arguments
 from . import _limits as limits
+from ._credentials import CredentialSource, Provider
 from ._effects import Admit, Pause, Steps, bounded
 from ._errors import (
     Denied,
@@ -38,6 +39,8 @@ T = TypeVar("T")
 
 TOKEN = "x-garage-causality-token"
 REQUEST_ID = "x-amz-request-id"
+FOREIGN = "InvalidResponse"
+"""The code of an answer that is not a node's, but that of a proxy or a captive portal."""
 
 
 class Safety(enum.Enum):
@@ -66,6 +69,11 @@ class Call:
     """How long a poll, a take or a watch may wait for a change. Such a call does not count against `CALLS_MAX`."""
     deadline: float | None = None
     """For how many seconds an identified write is repeated, in place of the bucket's setting."""
+
+    @property
+    def upload_time(self) -> int:
+        """How long the body may take to reach a node. Buffers on the way hide its progress from the client."""
+        return len(self.body) // limits.UPLOAD_BYTES_PER_SECOND_MIN
 
 
 MOVABLE = (Safety.READ, Safety.IDENTIFIED_WRITE)
@@ -102,8 +110,9 @@ class Endpoint:
         try:
             url = urlsplit(arguments.check("an endpoint", text, str).strip())
             name, port = (url.hostname or "").encode("idna").decode(), url.port
-        except ValueError as error:
-            raise InvalidRequest(f"an endpoint is not a URL: {error}") from error
+        except ValueError:
+            # The cause may repeat a secret.
+            raise InvalidRequest("an endpoint is not a URL such as http://localhost:3904") from None
         default_port = {"http": 80, "https": 443}.get(url.scheme)
         if not default_port or not name or "@" in url.netloc or url.path not in ("", "/") or url.query or url.fragment:
             raise InvalidRequest("an endpoint must look like http://localhost:3904, without a path or a user")
@@ -166,17 +175,18 @@ class Attempts:
         self._has_id = call.safety is Safety.IDENTIFIED_WRITE
         self._timeout = timeout
         self._share = deadline / limits.ATTEMPTS_PER_DEADLINE
-        self._ends_at = time.monotonic() + min(deadline + call.waits, limits.DEADLINE_MAX)
+        self._waits = call.waits + call.upload_time
+        self._ends_at = time.monotonic() + min(deadline + self._waits, limits.DEADLINE_MAX)
         self._unknown: OutcomeUnknown | None = None
         # The last attempt needs its share too: a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
     def timeout(self) -> float:
         """How long the node of the next attempt may be silent."""
-        timeout = self._timeout + self._call.waits
+        timeout = self._timeout + self._waits
         if not self._has_id:
             return timeout
-        return min(timeout, max(limits.ATTEMPT_TIMEOUT_MIN, min(self._share + self._call.waits, self._remaining())))
+        return min(timeout, max(limits.ATTEMPT_TIMEOUT_MIN, min(self._share + self._waits, self._remaining())))
 
     def pause(self) -> Pause:
         longest = min(limits.BACKOFF_MAX, self._remaining()) if self._has_id else limits.BACKOFF_MAX
@@ -187,7 +197,8 @@ class Attempts:
         self.failures += 1
         if isinstance(error, OutcomeUnknown):
             self._unknown = error
-        self.was_received |= bool(self._unknown or error.status)
+        was_turned_away = error.code == FOREIGN and (error.status or 0) < 500
+        self.was_received |= bool(self._unknown or (error.status and not was_turned_away))
         if is_transient(error) and self._may_repeat(knows_cluster):
             return
         # A later refusal does not undo a copy that may have been applied, unless it is that copy's own outcome.
@@ -215,7 +226,7 @@ class Caller:
         self,
         bucket: str,
         endpoints: Sequence[str],
-        credentials: Credentials,
+        credentials: Credentials | Provider,
         region: str,
         timeout: float,
         deadline: arguments.Duration,
@@ -228,7 +239,9 @@ class Caller:
         if tls is not None:
             arguments.check("tls", tls, ssl.SSLContext)
         self.bucket = arguments.key("the bucket's name", bucket)
-        self.credentials = arguments.check("credentials", credentials, Credentials)
+        if "://" in bucket:
+            raise InvalidRequest("the bucket's name is a URL: open that with `from_url`")
+        self.credentials = CredentialSource(credentials)
         self._endpoints = [Endpoint(text, tls) for text in arguments.elements("endpoints", endpoints)]
         if not self._endpoints:
             raise InvalidRequest("a bucket needs at least one endpoint")
@@ -246,7 +259,7 @@ class Caller:
         # Kept apart, so that the `Date` of a proxy with a wrong clock spoils no signature.
         self._date_offset = 0.0
         self._last_date = ""
-        self._last_signer = Signer(credentials, region, self.now())
+        self._last_signer: Signer | None = None
 
     def now(self) -> int:
         """The cluster's time in Unix seconds: that of this machine, unless a node has refused it."""
@@ -262,30 +275,25 @@ class Caller:
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
         """Makes a call, and parses its successful answer."""
 
-        def attempt(endpoint: Endpoint, copy: Call, timeout: float) -> Steps[T]:
-            with (yield from self._send(endpoint, copy, timeout)) as connection:
-                answer = yield from _read(call, connection)
-            is_missing_item = call.safety is Safety.READ and answer.status == 404 and TOKEN in answer.headers
-            is_unchanged = call.waits and answer.status == 304
-            if not (answer.status < 300 or is_missing_item or is_unchanged):
-                raise _refusal(call, answer)
-            with parsing(call, answer.headers):
-                return parse(answer)
+        def attempt(endpoint: Endpoint, copy: Call, timeout: float, stays: float) -> Steps[T]:
+            with (yield from self._send(endpoint, copy, timeout, stays)) as connection:
+                return self._accept(call, (yield from _read(call, connection)), parse)
 
         return self._repeat(call, attempt)
 
     def open_stream(self, call: Call) -> Steps[tuple[Endpoint, Connection]]:
         """Makes a call, and leaves the body of its successful answer unread."""
 
-        def attempt(endpoint: Endpoint, copy: Call, _: float) -> Steps[tuple[Endpoint, Connection]]:
+        def attempt(endpoint: Endpoint, copy: Call, *_: float) -> Steps[tuple[Endpoint, Connection]]:
             connection = yield from self._send(endpoint, copy, call.waits)
             response = connection.response
             if response.status < 300 and response.headers.get("content-type", "").startswith("text/event-stream"):
+                self._note_node(response.headers)
                 return endpoint, connection
             with connection:
                 if response.status < 300:
-                    raise Unavailable(f"{endpoint.origin} does not serve event streams", code="InvalidResponse")
-                raise _refusal(call, (yield from _read(call, connection)))
+                    raise Unavailable(f"{endpoint.origin} does not serve event streams", code=FOREIGN)
+                raise self._refusal(call, (yield from _read(call, connection)))
 
         return self._repeat(call, attempt)
 
@@ -302,13 +310,13 @@ class Caller:
 
     def presign(self, method: str, partition_key: str, sort_key: str, seconds: int) -> str:
         endpoint, path = self._current, self._path(partition_key)
-        query = self._signer().query(
+        query = self._signer(self.credentials.get_now()).query(
             method, path, [("sort_key", sort_key)], {"host": endpoint.host}, "UNSIGNED-PAYLOAD", seconds
         )
         return f"{endpoint.origin}{path}?{query}"
 
-    def _repeat(self, call: Call, attempt: Callable[[Endpoint, Call, float], Steps[T]]) -> Steps[T]:
-        """`attempt` sends one copy of the call, to a node that may be silent for the given time."""
+    def _repeat(self, call: Call, attempt: Callable[[Endpoint, Call, float, float], Steps[T]]) -> Steps[T]:
+        """`attempt` sends one copy of the call. Its two times are those of `_send`."""
         if not call.waits:
             # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
             yield Admit()
@@ -316,21 +324,27 @@ class Caller:
         attempts, copy = Attempts(call, self._timeout, call.deadline or self._deadline), self._with_new_id(call)
         while True:
             endpoint = self._current
+            # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
+            stays = call.upload_time if attempts.failures else 0
             try:
+                credentials = yield from self.credentials.get(min(self._timeout, attempts.timeout()))
                 endpoint = yield from self._endpoint_for(call, attempts)
                 try:
-                    return (yield from attempt(endpoint, copy, attempts.timeout()))
+                    return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
                 except WrongClock as refusal:
                     self._clock_offset = self._date_offset = refusal.server_time - time.time()
                 except WrongRegion as refusal:
                     self._region = refusal.region
-                    self._last_signer = Signer(self.credentials, self._region, self.now())
+                    self._last_signer = None
+                except Denied as refusal:
+                    if refusal.code not in ("ExpiredToken", "RevokedToken") or not self.credentials.renew(credentials):
+                        raise
                 except InvalidRequest as refusal:
                     if attempts.was_received or refusal.code not in ("RequestIdTooNew", "RequestIdExpired"):
                         raise
                 if not attempts.was_received:
                     copy = self._with_new_id(call)
-                return (yield from attempt(endpoint, copy, attempts.timeout()))
+                return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
             except K2VError as error:
                 if (yield from attempts.throttle.wait_out(error)):
                     if not call.waits:
@@ -367,8 +381,10 @@ class Caller:
             raise Unavailable(f"neither {endpoint.origin} nor another endpoint answers")
         return answering or endpoint
 
-    def _is_frozen(self, endpoint: Endpoint, call: Call) -> Steps[bool]:
+    def _is_frozen(self, endpoint: Endpoint, call: Call, not_before: float) -> Steps[bool]:
         """Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is no reason."""
+        if time.monotonic() < not_before:
+            return False
         if time.monotonic() - endpoint.answered_at < min(call.waits + limits.SILENCE_MAX, limits.POLL_SILENCE_MAX):
             return False
         return (yield from self._find_answering(endpoint, limits.SILENCE_MAX / 2)) not in (endpoint, None)
@@ -402,20 +418,43 @@ class Caller:
     def _answers(self, endpoint: Endpoint, timeout: float) -> Steps[bool]:
         try:
             with (yield from self._send(endpoint, PROBE, min(self._timeout, timeout))) as connection:
-                return not is_transient(_refusal(PROBE, (yield from _read(PROBE, connection))))
+                self._accept(PROBE, (yield from _read(PROBE, connection)), lambda answer: [*json.loads(answer.body)])
+                return True
         except K2VError as error:
+            if is_transient(error) and (error.status or error.code == FOREIGN):
+                # Bytes have arrived, but a plain write must not take them for a sign of health.
+                endpoint.answered_at = float("-inf")
             return not is_transient(error)
 
-    def _send(self, endpoint: Endpoint, call: Call, timeout: float) -> Steps[Connection]:
-        """Returns a connection on which the head of the answer has arrived."""
+    def _accept(self, call: Call, answer: Answer, parse: Callable[[Answer], T]) -> T:
+        is_missing_item = call.safety is Safety.READ and answer.status == 404 and TOKEN in answer.headers
+        is_unchanged = call.waits and answer.status == 304
+        if not (answer.status < 300 or is_missing_item or is_unchanged):
+            raise self._refusal(call, answer)
+        with parsing(call, answer.headers):
+            result = parse(answer)
+        self._note_node(answer.headers)
+        return result
+
+    def _refusal(self, call: Call, answer: Answer) -> K2VError:
+        error = _classify(call, answer)
+        if error.code != FOREIGN:
+            self._note_node(answer.headers)
+        return in_answer(answer.headers, error)
+
+    def _send(self, endpoint: Endpoint, call: Call, timeout: float, stays: float = 0) -> Steps[Connection]:
+        """Returns a connection on which the head of the answer has arrived.
+
+        The node may be silent for `timeout`. For `stays`, the call does not leave it for another.
+        """
+        credentials = yield from self.credentials.get(min(self._timeout, timeout))
         path, body_hash = self._path(call.partition_key), hashlib.sha256(call.body).hexdigest()
         target = f"{path}?{canonical_query(call.query.items())}" if call.query else path
         headers = {**call.headers, "host": endpoint.host, "x-amz-content-sha256": body_hash}
-        values = "".join([*headers.values(), self._region, self.credentials.access_key_id])
-        values += self.credentials.session_token or ""
+        values = "".join([*headers.values(), self._region, credentials.access_key_id, credentials.session_token or ""])
         if not (values.isascii() and values.isprintable()):
             raise InvalidRequest("tokens, the region and the access key id must be printable ASCII")
-        headers = self._signer().headers(call.method, path, call.query.items(), headers, body_hash)
+        headers = self._signer(credentials).headers(call.method, path, call.query.items(), headers, body_hash)
         # Not signed, because proxies that take part in a trace rewrite it.
         parent = self._traceparent() if self._traceparent else None
         if isinstance(parent, str) and parent.isascii() and parent.isprintable():
@@ -426,7 +465,7 @@ class Caller:
             reraise_if_from_handler(error)
             raise Unavailable(f"could not connect to {endpoint.origin}: {error!r}") from error
         may_move = len(self._endpoints) > 1 and call.safety in MOVABLE and call is not PROBE
-        connection.is_frozen = partial(self._is_frozen, endpoint, call) if may_move else None
+        connection.is_frozen = partial(self._is_frozen, endpoint, call, time.monotonic() + stays) if may_move else None
         try:
             yield from connection.request(call.method, target, headers, call.body, timeout)
         except BaseException as error:
@@ -436,12 +475,12 @@ class Caller:
                 raise _lost(call, f"{endpoint.origin} did not answer: {error!r}") from error
             raise
         endpoint.answered_at = time.monotonic()
-        self._knows_cluster = True
-        self._note_date(connection.response.headers.get("date", ""))
         return connection
 
-    def _note_date(self, date: str) -> None:
-        if date and date != self._last_date:
+    def _note_node(self, headers: Mapping[str, str]) -> None:
+        """Learns from an answer that is known to be a node's."""
+        self._knows_cluster = True
+        if (date := headers.get("date")) and date != self._last_date:
             self._last_date = date
             try:
                 offset = parsedate_to_datetime(date).timestamp() - time.time()
@@ -450,10 +489,10 @@ class Caller:
             else:
                 self._date_offset = offset if abs(offset) > limits.CLOCK_ERROR_MAX else 0.0
 
-    def _signer(self) -> Signer:
+    def _signer(self, credentials: Credentials) -> Signer:
         signer, now = self._last_signer, self.now()
-        if signer.unix_seconds != now:
-            signer = self._last_signer = Signer(self.credentials, self._region, now)
+        if not signer or signer.unix_seconds != now or signer.credentials is not credentials:
+            signer = self._last_signer = Signer(credentials, self._region, now)
         return signer
 
     def _path(self, partition_key: str | None) -> str:
@@ -487,7 +526,7 @@ def parsing(call: Call, headers: Mapping[str, str]) -> Iterator[None]:
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
         reraise_if_from_handler(error)
         message = f"the answer is not what a Troupe node sends: {error!r}"
-        raise in_answer(headers, _lost(call, message, "InvalidResponse")) from error
+        raise in_answer(headers, _lost(call, message, FOREIGN)) from error
 
 
 def _is_recorded(error: K2VError) -> bool:
@@ -521,12 +560,8 @@ def _lost(call: Call, message: str, code: str = "", status: int | None = None) -
     return OutcomeUnknown(f"the write may or may not be stored: {message}", code=code, status=status)
 
 
-def _refusal(call: Call, answer: Answer) -> K2VError:
-    return in_answer(answer.headers, _classify(call, answer))
-
-
 def _classify(call: Call, answer: Answer) -> K2VError:
-    status, code, failed = answer.status, "", []
+    status, failed = answer.status, []
     try:
         body = json.loads(answer.body)
         code, message = str(body["code"]), f"{status} {body['code']}: {body['message']}"
@@ -542,18 +577,19 @@ def _classify(call: Call, answer: Answer) -> K2VError:
             return refusal
     except (ValueError, LookupError, TypeError, RecursionError) as error:
         reraise_if_from_handler(error)
-        # A proxy's error page.
-        message = f"the answer has the status {status}"
-    if status == 412:
-        return PreconditionFailed(message, failed)
-    if status in (401, 403):
-        return Denied(message, code=code, status=status)
+        code, message = FOREIGN, f"{status} from something that is no node: check any proxy, and the network's login"
     if status == 429:
         asked = answer.headers.get("retry-after", "")
         seconds = min(max(float(asked) if asked.isdecimal() else 0, limits.RETRY_AFTER_MIN), limits.RETRY_AFTER_MAX)
         return SlowDown(f"over the rate limit: try again in {seconds:.0f} s ({message})", seconds)
-    if status in (408, 507) or (status >= 500 and answer.headers.get("x-troupe-applied") == "no"):
+    if status >= 500:
+        is_unapplied = status in (507, 511) or answer.headers.get("x-troupe-applied") == "no"
+        return Unavailable(message, code=code, status=status) if is_unapplied else _lost(call, message, code, status)
+    # No repetition gets a request past a proxy for which it is too large.
+    if status == 408 or (code == FOREIGN and status not in (413, 414, 431)):
         return Unavailable(message, code=code, status=status)
-    if status >= 500 and status != 501:
-        return _lost(call, message, code, status)
+    if status == 412:
+        return PreconditionFailed(message, failed)
+    if status in (401, 403):
+        return Denied(message, code=code, status=status)
     return InvalidRequest(message, code=code, status=status)

@@ -5,9 +5,12 @@ Every operation is a generator that never waits: it yields effects, and is resum
 cancelled closes the generator, which gives up its connection without waiting.
 """
 
+import contextvars
 import math
+import threading
 import time
 from collections.abc import Callable, Generator
+from concurrent.futures import Future
 from contextlib import closing
 from dataclasses import dataclass
 from socket import socket
@@ -16,12 +19,32 @@ from typing import Any, Generic, TypeAlias, TypeVar, cast
 T = TypeVar("T")
 
 
+Address: TypeAlias = tuple[int, int, int, str, Any]
+"""An entry of `getaddrinfo`."""
+
+
 @dataclass(slots=True)
-class Connect:
-    """Opens a TCP connection, and allows `timeout` for each of the host's addresses. The result is the socket."""
+class Resolve:
+    """Looks up a host. The result is a list of `Address`."""
 
     host: str
     port: int
+    timeout: float = math.inf
+
+
+@dataclass(slots=True)
+class Connect:
+    """Opens a TCP connection. The result is the socket."""
+
+    address: Address
+    timeout: float
+
+
+@dataclass(slots=True)
+class Ask:
+    """Calls a function of the application, which may be slow or fail. The result is a `Future` that is done."""
+
+    function: Callable[[], object]
     timeout: float
 
 
@@ -64,7 +87,7 @@ class Emit(Generic[T]):
     element: T
 
 
-Effect: TypeAlias = Connect | Send | Receive | Admit | Pause
+Effect: TypeAlias = Resolve | Connect | Ask | Send | Receive | Admit | Pause
 """If one fails or times out, the driver throws the `OSError` into the operation."""
 
 Steps: TypeAlias = Generator[Effect, Any, T]
@@ -75,6 +98,21 @@ Watchdog: TypeAlias = Callable[[], Steps[bool]]
 
 Stream: TypeAlias = Generator[Effect | Emit[T], Any, None]
 """An operation with many results."""
+
+
+def in_thread(function: Callable[[], T]) -> Future[T]:
+    """Unlike that of an executor, the thread does not keep the process alive if the function never returns."""
+    future = Future[T]()
+
+    def run() -> None:
+        if future.set_running_or_notify_cancel():
+            try:
+                future.set_result(function())
+            except Exception as error:
+                future.set_exception(error)
+
+    threading.Thread(target=contextvars.copy_context().run, args=(run,), daemon=True).start()
+    return future
 
 
 def bounded(

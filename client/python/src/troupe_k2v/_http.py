@@ -17,7 +17,7 @@ from contextlib import suppress
 import httptools
 
 from . import _limits as limits
-from ._effects import Connect, Receive, Send, Steps, Watchdog
+from ._effects import Address, Connect, Receive, Resolve, Send, Steps, Watchdog
 from ._errors import InvalidRequest
 from ._signals import reraise_if_from_handler
 
@@ -34,6 +34,7 @@ class Pool:
         self._idle: list[Connection] = []
         self._busy: set[Connection] = set()
         self._is_closed = False
+        self._reached: Address | None = None
 
     def acquire(self, timeout: float) -> Steps["Connection"]:
         """A connection for one request, which a `with` block gives back. No request was sent if this fails."""
@@ -44,7 +45,7 @@ class Pool:
                 self._busy.add(connection)
                 return connection
             connection.close()
-        connection = Connection(self, (yield Connect(self._host, self._port, timeout)))
+        connection = Connection(self, (yield from self._connect(timeout)))
         self._busy.add(connection)
         try:
             yield from connection.start(self._tls, self._host, timeout)
@@ -67,6 +68,28 @@ class Pool:
             connection.close()
         for connection in self._busy.copy():
             connection.shut_down()
+
+    def _connect(self, timeout: float) -> Steps[socket.socket]:
+        """Tries the address that worked last. Otherwise all take turns that grow, so a dead one costs little."""
+        addresses: list[Address] = yield Resolve(self._host, self._port)
+        lengths = sorted({min(turn, timeout) for turn in (*limits.CONNECT_TURNS, timeout)})
+        turns = [(address, length) for length in lengths for address in addresses if address != self._reached]
+        if len(addresses) == 1:
+            turns = [(addresses[0], timeout)]
+        elif self._reached in addresses:
+            turns.insert(0, (self._reached, timeout))
+        failure = OSError(f"{self._host} has no address")
+        for address, length in turns:
+            try:
+                tcp: socket.socket = yield Connect(address, length)
+            except OSError as error:
+                reraise_if_from_handler(error)
+                failure = error
+            else:
+                self._reached = address
+                return tcp
+        self._reached = None
+        raise failure
 
     def _pop_idle(self) -> "Connection | None":
         try:

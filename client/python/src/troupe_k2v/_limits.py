@@ -30,6 +30,15 @@ WAIT_GRACE = 10.0
 CONNECT_TIMEOUT = 3.0
 """How long connecting may take, and a probe at most: long enough for one lost SYN."""
 
+CONNECT_TURNS = (0.25, 1.0)
+"""How long each of a host's several addresses is tried in the first rounds. The last has `CONNECT_TIMEOUT`."""
+
+UPLOAD_BYTES_PER_SECOND_MIN = 8 << 10
+"""Timeout and deadline grow by the time that a request's body takes at this pace, the slowest that a node accepts."""
+
+CREDENTIALS_PAUSE = 0.02
+"""How often a call looks whether another one has got new credentials."""
+
 CALLS_MAX = 100
 """How many calls of an `AsyncBucket` are under way at once. Others wait in line. Watches and polls do not count.
 

@@ -138,7 +138,7 @@ impl ClientBuilder {
         self
     }
 
-    /// The timeout of one attempt, including the response (default 30 s). Polls get their poll timeout plus ten seconds
+    /// How long a server may be silent (default 30 s). Polls get their poll timeout plus ten seconds
     /// for the round trip. A write with a request id gets at most a quarter of its [deadline](RetryPolicy::deadline).
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {

@@ -19,7 +19,7 @@ impl K2vClient {
         parse: impl Fn(CallResponse) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let policy = &self.inner.retry;
-        let wait = call.held.unwrap_or_default();
+        let wait = call.held.unwrap_or_default() + call.upload_time();
         let allowed = policy.deadline.saturating_add(wait).min(limits::DEADLINE_MAX);
         let per_copy =
             self.inner.request_timeout.min(allowed.saturating_sub(wait) / limits::COPIES_MIN) + wait;
@@ -30,8 +30,9 @@ impl K2vClient {
         let mut copies = Copies::default();
         loop {
             let chosen = self.endpoint_for(&copy).await?;
-            let answer =
-                self.attempt(chosen, &copy, per_copy.min(time_left()), policy.attempts_max > 1).await;
+            let answer = self
+                .attempt(chosen, &copy, per_copy.min(time_left()), policy.attempts_max > 1, copies.count)
+                .await;
             let error = match answer.and_then(&parse) {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
@@ -89,11 +90,12 @@ impl Copies {
     ) -> Next {
         self.count += 1;
         self.may_be_applied |= error.leaves_outcome_open();
-        match error.remote().map(|remote| (remote.status.as_u16(), remote.code.as_str())) {
-            // The refusals that the cluster records. A proxy's 413 has no code.
-            Some((412, _) | (_, "QuotaExceeded" | "TooManyConcurrentValues")) => return Next::Fail,
-            Some((413, code)) if !code.is_empty() => return Next::Fail,
-            Some((_, "RequestIdTooNew" | "RequestIdExpired")) if !self.was_any_sent && !self.has_new_id => {
+        match error.remote().map(|remote| remote.code.as_str()) {
+            // The refusals that the cluster records.
+            Some("PreconditionFailed" | "QuotaExceeded" | "TooManyConcurrentValues" | "EntityTooLarge") => {
+                return Next::Fail;
+            }
+            Some("RequestIdTooNew" | "RequestIdExpired") if !self.was_any_sent && !self.has_new_id => {
                 self.has_new_id = true;
                 return Next::NewId;
             }
@@ -111,7 +113,13 @@ impl Copies {
         if !is_repeatable {
             return if self.may_be_applied { Next::Unknown } else { Next::Fail };
         }
-        self.was_any_sent |= !matches!(error, Error::Connect { .. } | Error::Tls { .. });
+        self.was_any_sent |= match error {
+            Error::Connect { .. } | Error::Tls { .. } => false,
+            Error::Unavailable(remote) if remote.is_foreign() => {
+                !(300..500).contains(&remote.status.as_u16())
+            }
+            _ => true,
+        };
         let has_attempts = self.count < policy.attempts_max;
         let pause = if elsewhere && has_attempts { Duration::ZERO } else { policy.pause(self.count, jitter) };
         let persists = (self.was_any_sent || self.knows_cluster) && policy.attempts_max > 1;
@@ -168,12 +176,21 @@ mod tests {
 
     #[test]
     fn only_a_recorded_outcome_settles_a_lost_answer() {
-        for recorded in
-            [(412, ""), (403, "QuotaExceeded"), (409, "TooManyConcurrentValues"), (413, "EntityTooLarge")]
-        {
+        for recorded in [
+            (412, "PreconditionFailed"),
+            (403, "QuotaExceeded"),
+            (409, "TooManyConcurrentValues"),
+            (413, "EntityTooLarge"),
+        ] {
             assert_eq!(after(&[LOST, recorded], 60), Next::Fail, "{recorded:?}");
         }
-        for other in [(403, "AccessDenied"), (429, "SlowDown"), (507, ""), (413, ""), (404, "NoSuchBucket")] {
+        for other in [
+            (403, "AccessDenied"),
+            (429, "SlowDown"),
+            (507, "InsufficientStorage"),
+            (413, ""),
+            (404, "NoSuchBucket"),
+        ] {
             assert_eq!([after(&[other], 60), after(&[LOST, other], 60)], [Next::Fail, Next::Unknown]);
         }
     }

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::call::Call;
 use crate::client::K2vClient;
+use crate::client::send::within;
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
 use crate::limits;
@@ -44,9 +45,7 @@ impl K2vClient {
         if endpoints.are_several() {
             self.survey(call);
             if !endpoints.is_answering() {
-                let after = self.inner.request_timeout;
-                let found = timeout(after, self.find_answering(call)).await;
-                found.unwrap_or(Err(Error::Timeout { after }))?;
+                within(self.inner.request_timeout, self.find_answering(call)).await?;
             }
         }
         Ok(endpoints.choose())
@@ -141,7 +140,7 @@ impl K2vClient {
 
     /// Probes one endpoint and records the outcome.
     async fn probe_endpoint(&self, chosen: ChosenEndpoint<'_>, request: &Call) -> (usize, Result<(), Error>) {
-        let answer = match self.exchange(chosen, request).await {
+        let answer = match self.exchange(chosen, request, Duration::MAX).await {
             Err(error) if error.is_endpoint_failure() => {
                 self.inner.endpoints.failed(&chosen, &error);
                 Err(error)

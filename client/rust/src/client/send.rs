@@ -13,6 +13,7 @@ use crate::trace::request_id;
 use crate::write::Written;
 use crate::{expiry, limits};
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -27,6 +28,10 @@ use std::time::{Duration, Instant};
 const ETAG: HeaderName = HeaderName::from_static("x-troupe-etag");
 const EXPIRES: HeaderName = HeaderName::from_static("x-troupe-expires");
 const APPLIED: HeaderName = HeaderName::from_static("x-troupe-applied");
+
+const JSON: &str = "application/json";
+const BYTES: &str = "application/octet-stream";
+const EVENTS: &str = "text/event-stream";
 
 /// A successful response.
 pub(crate) struct CallResponse {
@@ -53,6 +58,7 @@ impl K2vClient {
         let policy = &self.inner.retry;
         let timeout =
             call.held.map_or(self.inner.request_timeout, |held| held.saturating_add(limits::POLL_SLACK));
+        let timeout = timeout.saturating_add(call.upload_time());
         let mut attempts = Attempts { made: 0, elsewhere: false };
         // A later attempt that fails does not undo an earlier one.
         let mut may_be_applied = false;
@@ -61,7 +67,7 @@ impl K2vClient {
         loop {
             let may_fail_over = attempts.made + 1 < policy.attempts_max;
             let (error, failure) = match self.endpoint_for(call).await {
-                Ok(chosen) => match self.attempt(chosen, call, timeout, may_fail_over).await {
+                Ok(chosen) => match self.attempt(chosen, call, timeout, may_fail_over, attempts.made).await {
                     Ok(answer) => return Ok(answer),
                     Err(error) => {
                         attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
@@ -94,34 +100,37 @@ impl K2vClient {
     ) -> Result<Response<Incoming>, Error> {
         let chosen = self.answering_endpoint(call).await?;
         let after = self.inner.request_timeout;
-        let opened = tokio::time::timeout(after, self.open(http, chosen, call)).await;
-        let opened = opened.unwrap_or(Err(Error::Timeout { after }));
+        let opened = within(after, self.open(http, chosen, call)).await;
         self.record_health(chosen, opened.as_ref().err());
         let response = opened?;
         match content_type(response.headers()) {
-            Some("text/event-stream") => Ok(response),
+            Some(EVENTS) => Ok(response),
             Some(_) | None => Err(Error::Unsupported),
         }
     }
 
     /// Sends a call once, and records the outcome in the endpoint's health. A call that may fail over gives up on a
-    /// silent endpoint.
+    /// silent endpoint. An upload on a slow link can look like that, so after a failure it first gets its time.
     pub(super) async fn attempt(
         &self,
         chosen: ChosenEndpoint<'_>,
         call: &Call,
         after: Duration,
         may_fail_over: bool,
+        failures: u32,
     ) -> Result<CallResponse, Error> {
         let endpoints = &self.inner.endpoints;
-        let exchange = async {
-            let exchanged = tokio::time::timeout(after, self.exchange(chosen, call)).await;
-            exchanged.unwrap_or(Err(Error::Timeout { after }))
+        let exchange = self.exchange(chosen, call, after);
+        let silence = async {
+            if failures > 0 {
+                tokio::time::sleep(call.upload_time()).await;
+            }
+            self.until_silent(chosen, call).await;
         };
         let answer = if may_fail_over && call.safety.is_idempotent() && endpoints.are_several() {
             tokio::select! {
                 answer = exchange => answer,
-                () = self.until_silent(chosen, call) => Err(Error::Disconnected("the server has fallen silent".into(), None)),
+                () = silence => Err(Error::Disconnected("the server has fallen silent".into(), None)),
             }
         } else {
             exchange.await
@@ -139,17 +148,19 @@ impl K2vClient {
         }
     }
 
-    /// Sends a call once, without a timeout. Each attempt is signed again, so that a late retry has a fresh date.
+    /// Sends a call once, and waits for `after` for the answer's head and for each chunk of its body. Each attempt is
+    /// signed again, so that a late retry has a fresh date.
     pub(crate) async fn exchange(
         &self,
         chosen: ChosenEndpoint<'_>,
         call: &Call,
+        after: Duration,
     ) -> Result<CallResponse, Error> {
         let waiting = call.held.map(|_| self.inner.http.for_waiting_call());
-        let (head, body) =
-            self.open(waiting.as_ref().unwrap_or(&self.inner.http), chosen, call).await?.into_parts();
+        let http = waiting.as_ref().unwrap_or(&self.inner.http);
+        let (head, body) = within(after, self.open(http, chosen, call)).await?.into_parts();
         let record_activity = || self.inner.endpoints.record_activity(&chosen);
-        let body = read_body(body, self.inner.response_bytes_max, record_activity).await;
+        let body = read_body(body, self.inner.response_bytes_max, after, record_activity).await;
         let body = body.map_err(|error| error.in_answer(request_id(&head.headers)))?;
         Ok(CallResponse { status: head.status, headers: head.headers, body })
     }
@@ -187,20 +198,17 @@ impl K2vClient {
         let request = self.signed_for(chosen.endpoint, call, self.now())?;
         let response = http.send(request).await;
         let response = response.map_err(|error| transport_error(chosen.endpoint, error))?;
-        let record_activity = || self.inner.endpoints.record_activity(&chosen);
-        record_activity();
-        self.inner.was_answered.store(true, Ordering::Relaxed);
-        self.observe_date(response.headers());
-        if response.headers().contains_key(ETAG) {
-            self.inner.has_seen_etag.store(true, Ordering::Relaxed);
-        }
-        let bytes_max = match response.status() {
-            status if status.is_success() || status == StatusCode::NOT_MODIFIED => return Ok(response),
-            StatusCode::PRECONDITION_FAILED => self.inner.response_bytes_max,
+        let bytes_max = match (response.status(), content_type(response.headers())) {
+            (StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED, _)
+            | (StatusCode::OK, Some(JSON | BYTES | EVENTS)) => {
+                self.observe_node(chosen, response.headers());
+                return Ok(response);
+            }
+            (StatusCode::PRECONDITION_FAILED, _) => self.inner.response_bytes_max,
             _ => limits::ERROR_BODY_BYTES_MAX,
         };
         let (head, body) = response.into_parts();
-        let body = match read_body(body, bytes_max, record_activity).await {
+        let body = match read_body(body, bytes_max, Duration::MAX, || {}).await {
             // Callers act on the list of failed items, and a repetition gets the same list.
             Err(error) if head.status == StatusCode::PRECONDITION_FAILED => {
                 return Err(error.in_answer(request_id(&head.headers)));
@@ -208,8 +216,28 @@ impl K2vClient {
             // A proxy's error page may be of any length, or break off. The status is enough.
             body => body.unwrap_or_default(),
         };
-        Err(remote_error(head.status, &head.headers, &body).into())
+        let remote = remote_error(head.status, &head.headers, &body);
+        if !remote.is_foreign() {
+            self.observe_node(chosen, &head.headers);
+        }
+        Err(remote.into())
     }
+
+    /// Learns from the head of an answer that is known to be a node's.
+    fn observe_node(&self, chosen: ChosenEndpoint<'_>, headers: &HeaderMap) {
+        self.inner.endpoints.record_activity(&chosen);
+        self.inner.was_answered.store(true, Ordering::Relaxed);
+        self.inner.has_seen_etag.fetch_or(headers.contains_key(ETAG), Ordering::Relaxed);
+        self.observe_date(headers);
+    }
+}
+
+/// Fails with [`Error::Timeout`] if `step` takes longer than `after`.
+pub(super) async fn within<T>(
+    after: Duration,
+    step: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    tokio::time::timeout(after, step).await.unwrap_or(Err(Error::Timeout { after }))
 }
 
 fn transport_error(endpoint: &Endpoint, error: legacy::Error) -> Error {
@@ -227,7 +255,7 @@ impl CallResponse {
     /// Expects the empty response of a write.
     pub(crate) fn nothing(self) -> Result<(), Error> {
         match self.status {
-            StatusCode::NO_CONTENT | StatusCode::OK => Ok(()),
+            StatusCode::NO_CONTENT => Ok(()),
             status => Err(self.invalid(InvalidResponse::Status(status))),
         }
     }
@@ -267,8 +295,8 @@ impl CallResponse {
         let values = match self.status {
             StatusCode::NO_CONTENT => vec![Value::Tombstone],
             StatusCode::OK => match content_type(&self.headers) {
-                Some("application/octet-stream") => vec![Value::Data(self.body.clone())],
-                Some("application/json") => parse_values(&self.body)?,
+                Some(BYTES) => vec![Value::Data(self.body.clone())],
+                Some(JSON) => parse_values(&self.body)?,
                 Some(_) | None => return Err(InvalidResponse::ContentType),
             },
             status => return Err(InvalidResponse::Status(status)),
@@ -297,14 +325,19 @@ fn etag_of(headers: &HeaderMap) -> Option<ETag> {
 }
 
 /// Reads a response body to its end, calling `record_activity` for each chunk.
-async fn read_body(mut body: Incoming, bytes_max: usize, record_activity: impl Fn()) -> Result<Bytes, Error> {
+async fn read_body(
+    mut body: Incoming,
+    bytes_max: usize,
+    silence_max: Duration,
+    record_activity: impl Fn(),
+) -> Result<Bytes, Error> {
     let too_large = || Error::ResponseTooLarge { bytes_max };
     let announced = usize::try_from(body.size_hint().lower()).map_err(|_| too_large())?;
     if announced > bytes_max {
         return Err(too_large());
     }
     let mut whole = BytesMut::new();
-    while let Some(frame) = body.frame().await {
+    while let Some(frame) = within(silence_max, body.frame().map(Ok)).await? {
         let frame = frame.map_err(|error| Error::Disconnected(error.into(), None))?;
         record_activity();
         let Ok(data) = frame.into_data() else { continue };
@@ -330,12 +363,12 @@ struct WireError {
     region: String,
 }
 
-/// Parses an error response. A proxy's response is not JSON and yields only a status.
+/// Parses an error response. A [foreign](RemoteError::is_foreign) one yields only a status.
 fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
     let WireError { code, message, path, failed, server_time, region } =
-        serde_json::from_slice(body).unwrap_or_default();
-    let is_unapplied =
-        status == StatusCode::REQUEST_TIMEOUT || headers.get(APPLIED).is_some_and(|applied| applied == "no");
+        serde_json::from_slice(if status.as_u16() < 400 { b"" } else { body }).unwrap_or_default();
+    let is_unapplied = matches!(status.as_u16(), 300..=499 | 511)
+        || headers.get(APPLIED).is_some_and(|applied| applied == "no");
     RemoteError {
         status,
         code,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use k2v_client::{
-    BatchDelete, Bucket, CausalityToken, Error, InvalidResponse, K2vClient, KeyRange, Lock, PollRange, Queue,
-    RepeatWrites, RetryPolicy, limits,
+    BatchDelete, Bucket, CausalityToken, Error, K2vClient, KeyRange, Lock, PollRange, Queue, RepeatWrites,
+    RetryPolicy, limits,
 };
 use tokio::net::TcpListener;
 
@@ -88,7 +88,7 @@ async fn permanent_failures_are_not_retried() {
         Fault::Refuse(400, "InvalidRequest"),
         Fault::Refuse(500, "InternalError"),
         Fault::Refuse(507, "InsufficientStorage"),
-        Fault::Nonsense,
+        Fault::Proxy(413),
     ] {
         check_attempts(&server, fault, bucket.read_item("p", "s"), 1).await;
     }
@@ -159,16 +159,16 @@ async fn a_closed_port_is_a_connect_error_and_nothing_was_applied() {
 }
 
 #[tokio::test]
-async fn a_response_that_is_not_k2v_is_reported_as_invalid() {
+async fn an_answer_that_is_not_a_nodes_is_an_outage() {
     let server = Server::start().await;
-    server.inject(&[Fault::Nonsense, Fault::Nonsense, Fault::Proxy(404)]);
-    let bucket = server.bucket();
-    let read = bucket.read_item("p", "s").await;
-    assert!(matches!(read, Err(Error::InvalidResponse(InvalidResponse::ContentType, _))), "{read:?}");
-    let index = bucket.read_index(&KeyRange::all()).await;
-    assert!(matches!(index, Err(Error::InvalidResponse(InvalidResponse::Json(_), _))), "{index:?}");
-    let missing = bucket.read_item("p", "s").await;
-    assert!(matches!(missing, Err(Error::InvalidRequest(_))), "not K2V's 404: {missing:?}");
+    let bucket = bucket(&server, RepeatWrites::WithToken);
+    for fault in [Fault::Nonsense, Fault::Proxy(302), Fault::Proxy(403), Fault::Proxy(404), Fault::Proxy(520)]
+    {
+        let error = check_attempts(&server, fault, bucket.read_item("p", "s"), ALL).await;
+        assert!(matches!(&error, Error::Unavailable(remote) if remote.is_foreign()), "{error:?}");
+    }
+    let error = check_attempts(&server, Fault::Nonsense, bucket.insert_item("p", "s", "v", None), 1).await;
+    assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}");
 }
 
 #[tokio::test]
