@@ -159,8 +159,17 @@ impl Cli {
 /// Runs the command that the arguments of this process name.
 pub fn main(program: Program) -> ExitCode {
     // Any error about such an argument would repeat it.
-    if std::env::args_os().any(|argument| backup::holds_private_key(&argument.to_string_lossy())) {
-        eprintln!("error: an argument holds a private key of age: name its file with --identity instead");
+    for argument in std::env::args_os() {
+        let secret = match &*argument.to_string_lossy() {
+            text if backup::holds_private_key(text) => {
+                "a private key of age: name its file with --identity instead"
+            }
+            text if k2v_client::ConnectionUrl::is_secret_in(text) => {
+                "a URL with a secret: leave that out, and give it in the variable or file that --help names"
+            }
+            _ => continue,
+        };
+        eprintln!("error: an argument holds {secret}");
         return ExitCode::from(2);
     }
     let command = definitions().version(&*program.version().leak());

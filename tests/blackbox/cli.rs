@@ -235,3 +235,18 @@ fn delegated_credentials_write_only_if_asked_to_and_an_unlimited_token_comes_wit
         assert_eq!(output.err.contains("every call"), is_warned);
     }
 }
+
+#[test]
+fn an_argument_with_a_secret_in_a_url_is_refused_and_not_repeated() {
+    for arguments in
+        [["backup", "list", "s3://id:hu/sh@store/b"], ["bucket", "info", "k2v://GK1:hu/sh@node/b"]]
+    {
+        let mut command = troupe_harness::troupe();
+        command.args(arguments);
+        let ran = troupe_harness::run(command);
+        assert!(
+            ran.code == 2 && ran.err.contains("a URL with a secret") && !ran.err.contains("hu/sh"),
+            "{ran:?}"
+        );
+    }
+}
