@@ -266,6 +266,10 @@ mutations! {
     RegisterNotCopied,
     /// A shard clock covers the conditional writes that a single other replica knows to be finished.
     RegisterCoveredByOneRound,
+    /// A shard clock covers conditional writes after comparisons with less than a majority.
+    RegisterCoveredByAMinority,
+    /// A write does not record the single dot that its token covers, unless the item holds it.
+    OverwrittenDotForgotten,
     /// The refusal of a request with an id is not recorded, so a late copy of the request may take effect.
     RefusalNotRecorded,
     /// A leader looks for recorded outcomes only at its own replica.

@@ -5,7 +5,10 @@ use troupe_base::ids::WriterId;
 /// The time of a closed writer id: it mints no more dots, and all of its dots are covered.
 pub const CLOSED: u64 = u64::MAX;
 
-/// A version vector. For each writer id it covers every dot up to a time.
+/// The pair that marks the context of [`Context::only`]. Writer ids are random, so no shard has this one.
+const ONLY: (WriterId, u64) = (WriterId(u64::from_be_bytes(*b"only dot")), 1);
+
+/// A version vector. For each writer id it covers every dot up to a time. That of a token may cover a single dot instead.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Context {
     /// Ascending by writer id, each writer id once.
@@ -21,6 +24,26 @@ impl Context {
     /// Covers `dot` and the earlier dots of its writer id.
     pub fn of(dot: Dot) -> Context {
         Context { pairs: vec![(dot.writer, dot.time)] }
+    }
+
+    /// Covers `dot` and no other. It is for tokens, and must not be raised or joined.
+    pub fn only(dot: Dot) -> Context {
+        let mut only = Context::of(dot);
+        only.raise(ONLY.0, ONLY.1);
+        only
+    }
+
+    /// The dot of a context that [`Context::only`] has made.
+    pub(super) fn only_dot(&self) -> Option<Dot> {
+        match *self.pairs {
+            [ONLY, (writer, time)] | [(writer, time), ONLY] => Some(Dot { writer, time }),
+            _ => None,
+        }
+    }
+
+    /// The newest dot that it covers of each writer id.
+    pub fn dots(&self) -> impl Iterator<Item = Dot> {
+        self.pairs.iter().filter(|pair| **pair != ONLY).map(|&(writer, time)| Dot { writer, time })
     }
 
     /// Takes pairs that already ascend strictly by writer id; `None` if they do not.
@@ -40,7 +63,7 @@ impl Context {
 
     /// Whether the write `dot` lies in the causal past that the context describes.
     pub fn covers(&self, dot: Dot) -> bool {
-        dot.time <= self.time_of(dot.writer)
+        self.only_dot().map_or_else(|| dot.time <= self.time_of(dot.writer), |only| only == dot)
     }
 
     /// Extends the context to the writer id's dots up to `time`. Returns whether it changed.

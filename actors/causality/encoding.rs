@@ -1,7 +1,7 @@
 //! The bytes of an item, as they are stored and sent.
 //!
 //! ```text
-//! item    = branches varint ‖ branch*
+//! item    = branches varint ‖ branch* ‖ (writer varint ‖ time varint)*   the latter are single overwritten dots
 //! branch  = writer u64 LE ‖ seen varint ‖ siblings varint ‖ sibling*
 //! sibling = time varint ‖ value
 //! value   = 0                                          a tombstone
@@ -14,43 +14,38 @@
 //! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item. Otherwise it is larger than
 //! that time.
 
+use super::Dot;
 use super::item::{Branch, Item, Sibling};
+use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::ids::WriterId;
 use troupe_base::limits::TOKEN_WRITERS_MAX;
 
-#[derive(Serialize)]
-struct BranchToWrite<'i, 'a> {
-    #[serde(with = "writer_as_fixed_bytes")]
-    writer: WriterId,
-    seen: u64,
-    siblings: &'i [Sibling<'a>],
-}
-
-#[derive(Deserialize)]
-struct BranchAsRead<'a> {
-    #[serde(with = "writer_as_fixed_bytes")]
-    writer: WriterId,
-    seen: u64,
-    #[serde(borrow)]
-    siblings: Vec<Sibling<'a>>,
-}
-
 impl Serialize for Branch<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let seen = if self.newest_time() == Some(self.seen) { 0 } else { self.seen };
-        BranchToWrite { writer: self.writer, seen, siblings: &self.siblings }.serialize(serializer)
+        // Writer ids are random, so a varint would only be longer than eight bytes.
+        (self.writer.0.to_le_bytes(), seen, &self.siblings).serialize(serializer)
     }
 }
 
 impl<'de: 'a, 'a> Deserialize<'de> for Branch<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Branch<'a>, D::Error> {
-        let BranchAsRead { writer, seen, siblings } = BranchAsRead::deserialize(deserializer)?;
+        let (writer, seen, siblings) = <([u8; 8], u64, Vec<Sibling<'a>>)>::deserialize(deserializer)?;
         let newest = siblings.last().map_or(0, |last| last.time);
         if (1..=newest).contains(&seen) {
             return Err(serde::de::Error::custom("`seen` is neither 0 nor above the newest sibling's time"));
         }
-        Ok(Branch { writer, seen: seen.max(newest), siblings })
+        Ok(Branch { writer: WriterId(u64::from_le_bytes(writer)), seen: seen.max(newest), siblings })
+    }
+}
+
+impl Serialize for Item<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut parts = serializer.serialize_tuple(1 + self.overwritten.len())?;
+        parts.serialize_element(&self.branches)?;
+        self.overwritten.iter().try_for_each(|dot| parts.serialize_element(&(dot.writer, dot.time)))?;
+        parts.end()
     }
 }
 
@@ -65,12 +60,12 @@ impl<'a> Item<'a> {
     /// Encodes the item into `bytes`, which must be [`Item::encoded_bytes`] long.
     pub fn encode_into(&self, bytes: &mut [u8]) {
         // Serialising into a slice copies each value at once, while `Extend` would copy it byte by byte.
-        postcard::to_slice(&self.branches, bytes).expect("the buffer is as long as the item");
+        postcard::to_slice(self, bytes).expect("the buffer is as long as the item");
     }
 
     /// The length of the encoding, computed without copying values.
     pub fn encoded_bytes(&self) -> usize {
-        postcard::serialize_with_flavor(&self.branches, postcard::ser_flavors::Size::default())
+        postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())
             .expect("an item is made of what postcard knows")
     }
 
@@ -87,27 +82,21 @@ impl<'a> Item<'a> {
 
     /// Decodes an item, borrowing its values; `None` if the bytes are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Item<'a>> {
-        let (branches, rest) = postcard::take_from_bytes::<Vec<Branch<'a>>>(bytes).ok()?;
-        let item = Item { branches };
-        (rest.is_empty() && item.is_well_formed()).then_some(item)
+        let (branches, mut rest) = postcard::take_from_bytes::<Vec<Branch<'a>>>(bytes).ok()?;
+        let mut item = Some(Item { branches, ..Item::empty() }).filter(Item::is_well_formed)?;
+        while !rest.is_empty() {
+            let mut dot = Dot { writer: WriterId(0), time: 0 };
+            ((dot.writer, dot.time), rest) = postcard::take_from_bytes(rest).ok()?;
+            if item.covers(dot) || item.overwritten.last() > Some(&dot) {
+                return None;
+            }
+            item.overwritten.insert(dot);
+        }
+        Some(item)
     }
 
     fn is_well_formed(&self) -> bool {
         self.branches.is_sorted_by(|a, b| a.writer < b.writer)
             && self.branches.iter().all(|branch| branch.siblings.is_sorted_by(|a, b| a.time < b.time))
-    }
-}
-
-mod writer_as_fixed_bytes {
-    //! Writer ids are random, so a varint would only be longer than eight bytes.
-    use serde::{Deserializer, Serializer};
-    use troupe_base::ids::WriterId;
-
-    pub(super) fn serialize<S: Serializer>(writer: &WriterId, serializer: S) -> Result<S::Ok, S::Error> {
-        postcard::fixint::le::serialize(&writer.0, serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<WriterId, D::Error> {
-        postcard::fixint::le::deserialize(deserializer).map(WriterId)
     }
 }

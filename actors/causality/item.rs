@@ -1,9 +1,9 @@
 use super::{Context, Dot, Expiry};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
+use troupe_base::mutation::{Mutation, is_on};
 
 /// The value of one write. [`Value::bytes`] tells a value from a deletion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -93,10 +93,23 @@ pub struct Branch<'a> {
     pub siblings: Vec<Sibling<'a>>,
 }
 
-impl Branch<'_> {
+impl<'a> Branch<'a> {
     /// The time of the newest sibling; `None` without one.
     pub fn newest_time(&self) -> Option<u64> {
         self.siblings.last().map(|last| last.time)
+    }
+
+    fn join(&mut self, theirs: &Branch<'a>) {
+        self.siblings.retain_mut(|our| {
+            let same = theirs.siblings.binary_search_by_key(&our.time, |their| their.time);
+            // A dot names one value. The two sides differ only if it has expired on one of them.
+            if let Ok(Value::Expired(expiry)) = same.map(|at| &theirs.siblings[at].value) {
+                our.value = Value::Expired(*expiry);
+            }
+            same.is_ok() || our.time > theirs.seen
+        });
+        self.siblings.extend(theirs.siblings.iter().filter(|their| their.time > self.seen).cloned());
+        self.seen = self.seen.max(theirs.seen);
     }
 }
 
@@ -108,6 +121,9 @@ impl Branch<'_> {
 pub struct Item<'a> {
     /// Ascending by writer id, each writer id once.
     pub(super) branches: Vec<Branch<'a>>,
+    /// Dots above their branch's `seen` that a write has overwritten before they arrived. Raising `seen` would also declare
+    /// the dots below them dead, which that write's client may not have seen.
+    pub(super) overwritten: BTreeSet<Dot>,
 }
 
 impl<'a> Item<'a> {
@@ -123,7 +139,25 @@ impl<'a> Item<'a> {
 
     /// Whether it was never written.
     pub fn is_empty(&self) -> bool {
-        self.branches.is_empty()
+        self.branches.is_empty() && self.overwritten.is_empty()
+    }
+
+    /// The writer ids that its context names, some perhaps twice.
+    pub fn writers(&self) -> impl Iterator<Item = WriterId> {
+        self.branches.iter().map(|branch| branch.writer).chain(self.overwritten.iter().map(|dot| dot.writer))
+    }
+
+    /// Whether its context covers `dot`, which is then a sibling, or dead.
+    pub fn covers(&self, dot: Dot) -> bool {
+        dot.time <= self.seen(dot.writer) || self.overwritten.contains(&dot)
+    }
+
+    fn branch(&self, writer: WriterId) -> Option<&Branch<'a>> {
+        self.branches.binary_search_by_key(&writer, |branch| branch.writer).ok().map(|at| &self.branches[at])
+    }
+
+    fn seen(&self, writer: WriterId) -> u64 {
+        self.branch(writer).map_or(0, |branch| branch.seen)
     }
 
     /// The context of a causality token for this item: the newest live dot of each writer id. It covers every value that a
@@ -149,16 +183,12 @@ impl<'a> Item<'a> {
 
     /// The times of a writer id's live values.
     fn times(&self, writer: WriterId) -> impl Iterator<Item = u64> {
-        let branch = self.branches.binary_search_by_key(&writer, |branch| branch.writer).ok();
-        branch.into_iter().flat_map(move |at| &self.branches[at].siblings).map(|sibling| sibling.time)
+        self.branch(writer).into_iter().flat_map(|branch| &branch.siblings).map(|sibling| sibling.time)
     }
 
     /// Whether a reader who holds `context` has seen every live value.
     pub fn is_covered_by(&self, context: &Context) -> bool {
-        self.branches.iter().all(|branch| match branch.newest_time() {
-            Some(time) => context.covers(Dot { writer: branch.writer, time }),
-            None => true,
-        })
+        self.siblings_not_covered_by(context).next().is_none()
     }
 
     /// All live values, duplicates included, by writer id and time.
@@ -227,22 +257,36 @@ impl<'a> Item<'a> {
     ///
     /// `dot.time` must exceed every time that its writer id ever minted, here or elsewhere.
     pub fn write(&mut self, dot: Dot, context: &Context, value: Value<'a>) {
-        for &(writer, time) in context.pairs() {
-            let branch = self.branch_mut(writer);
-            branch.siblings.retain(|sibling| sibling.time > time);
-            branch.seen = branch.seen.max(time);
+        if let Some(only) = context.only_dot() {
+            self.overwritten.insert(only);
+        } else {
+            for &(writer, time) in context.pairs() {
+                self.branch_mut(writer).join(&Branch { writer, seen: time, siblings: Vec::new() });
+            }
         }
         let branch = self.branch_mut(dot.writer);
         debug_assert!(branch.seen < dot.time, "{dot:?} is not above {}", branch.seen);
         branch.siblings.push(Sibling { time: dot.time, value });
         branch.seen = dot.time;
+        self.discard_overwritten();
+        if is_on(Mutation::OverwrittenDotForgotten) {
+            self.overwritten.clear();
+        }
+    }
+
+    /// Discards the siblings in `overwritten`, and keeps there only the dots that no branch covers.
+    fn discard_overwritten(&mut self) {
+        self.overwritten.retain(|dot| {
+            let mut branches = self.branches.iter_mut();
+            let covering = branches.find(|branch| branch.writer == dot.writer && branch.seen >= dot.time);
+            covering.map(|branch| branch.siblings.retain(|sibling| sibling.time != dot.time)).is_none()
+        });
     }
 
     /// The newest time of `writer` that the item's context covers; 0 if none.
     pub fn newest_time_of(&self, writer: WriterId) -> u64 {
-        self.branches
-            .binary_search_by_key(&writer, |branch| branch.writer)
-            .map_or(0, |at| self.branches[at].seen)
+        let overwritten = self.overwritten.iter().rfind(|dot| dot.writer == writer);
+        overwritten.map_or(self.seen(writer), |dot| dot.time)
     }
 
     /// The same item with other values under the same dots.
@@ -257,7 +301,7 @@ impl<'a> Item<'a> {
                 .map(|sibling| Sibling { time: sibling.time, value: map(sibling.value) })
                 .collect(),
         });
-        Item { branches: branches.collect() }
+        Item { branches: branches.collect(), overwritten: self.overwritten }
     }
 
     /// The same item, borrowing its values.
@@ -271,7 +315,7 @@ impl<'a> Item<'a> {
                 .map(|sibling| Sibling { time: sibling.time, value: sibling.value.borrowed() })
                 .collect(),
         });
-        Item { branches: branches.collect() }
+        Item { branches: branches.collect(), overwritten: self.overwritten.clone() }
     }
 
     /// A copy that borrows nothing.
@@ -305,19 +349,11 @@ impl<'a> Item<'a> {
     /// This is the join of causal CRDTs: a value on only one side survives unless the other side's context covers it,
     /// and the contexts are joined.
     pub fn merge(&mut self, other: &Item<'a>) {
-        let mut merged = Vec::with_capacity(self.branches.len().max(other.branches.len()));
-        let mut theirs = other.branches.iter().peekable();
-        for ours in std::mem::take(&mut self.branches) {
-            while let Some(earlier) = theirs.next_if(|theirs| theirs.writer < ours.writer) {
-                merged.push(earlier.clone());
-            }
-            merged.push(match theirs.next_if(|theirs| theirs.writer == ours.writer) {
-                Some(theirs) => join(ours, theirs),
-                None => ours,
-            });
+        for theirs in &other.branches {
+            self.branch_mut(theirs.writer).join(theirs);
         }
-        merged.extend(theirs.cloned());
-        self.branches = merged;
+        self.overwritten.extend(&other.overwritten);
+        self.discard_overwritten();
     }
 
     /// Merges `other`, from a replica with clock `theirs`, into this state, from a replica with clock `ours`. The
@@ -350,6 +386,7 @@ impl<'a> Item<'a> {
         for &(writer, time) in clock.pairs() {
             self.cover(writer, time);
         }
+        self.discard_overwritten();
     }
 
     /// Removes from the context what `clock` covers, for storing the state. The clock must be stored in the same record
@@ -361,6 +398,7 @@ impl<'a> Item<'a> {
             }
             branch.seen > 0
         });
+        self.overwritten.retain(|dot| !clock.covers(*dot));
     }
 
     fn cover(&mut self, writer: WriterId, time: u64) {
@@ -374,31 +412,6 @@ impl<'a> Item<'a> {
     /// still declares those dots dead.
     pub fn is_known_to(&self, clock: &Context) -> bool {
         self.branches.iter().all(|branch| clock.covers(Dot { writer: branch.writer, time: branch.seen }))
+            && self.overwritten.iter().all(|dot| clock.covers(*dot))
     }
-}
-
-fn join<'a>(ours: Branch<'a>, theirs: &Branch<'a>) -> Branch<'a> {
-    let mut siblings: Vec<Sibling<'a>> = Vec::with_capacity(ours.siblings.len().max(theirs.siblings.len()));
-    let mut ours_left = ours.siblings.into_iter().peekable();
-    let mut theirs_left = theirs.siblings.iter().peekable();
-    loop {
-        let order = match (ours_left.peek(), theirs_left.peek()) {
-            (Some(our), Some(their)) => our.time.cmp(&their.time),
-            (Some(_), None) => Ordering::Less,
-            (None, Some(_)) => Ordering::Greater,
-            (None, None) => break,
-        };
-        match order {
-            Ordering::Less => siblings.extend(ours_left.next().filter(|our| our.time > theirs.seen)),
-            Ordering::Greater => {
-                siblings.extend(theirs_left.next().filter(|their| their.time > ours.seen).cloned());
-            }
-            Ordering::Equal => {
-                // A dot names one value. The two sides differ only if it has expired on one of them.
-                let expired = theirs_left.next().filter(|their| matches!(their.value, Value::Expired(_)));
-                siblings.extend(ours_left.next().map(|our| expired.cloned().unwrap_or(our)));
-            }
-        }
-    }
-    Branch { writer: ours.writer, seen: ours.seen.max(theirs.seen), siblings }
 }

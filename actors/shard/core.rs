@@ -777,12 +777,15 @@ impl ShardCore {
         item: &mut Item<'i>,
         write: &'i ItemWrite,
     ) -> Result<Dot, WriteError> {
-        let dot = write
-            .apply(item, &self.limits, expiry_time, |context, item| self.dots.mint(now, context, item))?;
-        if item.branches().len() > 1 {
-            item.strip(self.clock.strips_by());
+        let applied =
+            write.apply(item, &self.limits, expiry_time, |context, item| self.dots.mint(now, context, item));
+        let is_missed = |dot| !item.covers(dot) && !self.clock.known(self.dots.newest_time()).covers(dot);
+        // The writes that this replica has missed may have overwritten its surplus values. Another replica decides.
+        if applied.is_err() && write.context.dots().any(is_missed) {
+            return Err(WriteError::NoCoordinator);
         }
-        Ok(dot)
+        item.strip(self.clock.strips_by());
+        applied
     }
 
     fn merge_states(
@@ -909,7 +912,7 @@ impl ShardCore {
         self.dots.retire_if_behind(newest.max(theirs.time_of(writer)));
         self.sync_writer();
         theirs.pairs().iter().for_each(|pair| self.clock.observe(pair.0));
-        items.flat_map(Item::branches).for_each(|branch| self.clock.observe(branch.writer));
+        items.flat_map(Item::writers).for_each(|writer| self.clock.observe(writer));
     }
 
     /// The encoded state of an item that has a change in flight. It takes precedence over the stored row.

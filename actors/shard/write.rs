@@ -67,8 +67,7 @@ pub enum FailureReason {
 /// What a writer needs in order to write the same item again without reading it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Receipt {
-    /// The context of a causality token. It covers no value that the writer has not seen, and usually the new one: see
-    /// [`ItemWrite::receipt`].
+    /// The context of a causality token. It covers the new value, and no value that the writer has not seen.
     pub context: Context,
     /// The tag that the item has if the write is its only sibling.
     pub etag: ETag,
@@ -149,14 +148,13 @@ impl ItemWrite {
 
     /// The receipt for this write, given its dot and the state that [`ItemWrite::apply`] left.
     ///
-    /// A context that covers a dot also covers all earlier dots of its writer id. If one of those is a value that survived
-    /// the write, the writer has not seen it. The receipt then repeats the writer's own context, so its next write
-    /// leaves both values as siblings. A surviving tombstone may be covered, because it holds nothing that could be lost.
+    /// Like the token of a read, it covers the earlier dots of the writer id too, unless one of them is a value that survived
+    /// the write. A surviving tombstone may be covered, because it holds nothing that could be lost.
     pub fn receipt(&self, dot: Dot, item: &Item<'_>) -> Receipt {
         let covers_unseen_value = item.siblings().any(|(other, value)| {
             other.writer == dot.writer && other.time < dot.time && value.bytes().is_some()
         });
-        let context = if covers_unseen_value { self.context.clone() } else { Context::of(dot) };
+        let context = if covers_unseen_value { Context::only(dot) } else { Context::of(dot) };
         if item.sibling_count() == 1 {
             return Receipt { context, etag: item.etag() };
         }

@@ -50,15 +50,18 @@ fn a_writer_overwrites_its_own_value_without_reading_it() {
 }
 
 #[test]
-fn the_token_of_a_write_does_not_cover_a_value_that_the_writer_never_saw() {
+fn the_token_of_a_write_covers_its_value_and_none_that_the_writer_never_saw() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("unseen");
     client.put(&pk, "sk", None, "theirs").expect(204);
     let mine = client.put(&pk, "sk", None, "mine").expect(204);
     check_error(&put_if(&client, &pk, "sk", ("if-match", &mine.etag()), "x"), 412, "PreconditionFailed");
-    let item = client.write(&pk, "sk", Some(&mine.token()), "mine again");
-    assert!(item.values.contains(&Some(b"theirs".to_vec())), "{item:?}");
+    let save =
+        |token: String, n| client.put(&pk, "sk", Some(&token), format!("mine {n}")).expect(204).token();
+    let token = (0..20).fold(mine.token(), save);
+    let item = client.write(&pk, "sk", Some(&token), "mine at last");
+    assert!(item.holds(&[Some("theirs"), Some("mine at last")]), "{item:?}");
 }
 
 #[test]

@@ -16,13 +16,16 @@ fn live(item: &Item<'_>) -> Events {
 /// An arbitrary item, possibly unreachable by any history. Each dot still identifies one value.
 fn arbitrary_item() -> impl Strategy<Value = Item<'static>> {
     let branch = (1..9u64, prop::collection::btree_set(1..9u64, 0..4));
-    prop::collection::btree_map(0..5u64, branch, 0..4).prop_map(|branches| {
+    let overwritten = prop::collection::btree_set((0..5u64, 1..12u64), 0..3);
+    (prop::collection::btree_map(0..5u64, branch, 0..4), overwritten).prop_map(|(branches, overwritten)| {
         let branches = branches.into_iter().map(|(writer, (seen, times))| Branch {
             writer: WriterId(writer),
             seen: times.last().map_or(seen, |newest| seen.max(*newest)),
             siblings: times.into_iter().map(|time| Sibling { time, value: value_of(writer, time) }).collect(),
         });
-        Item { branches: branches.collect() }
+        let item = Item { branches: branches.collect(), ..Item::empty() };
+        let overwritten = overwritten.into_iter().map(|(writer, time)| dot(writer, time));
+        Item { overwritten: overwritten.filter(|dot| !item.covers(*dot)).collect(), ..item }
     })
 }
 
@@ -109,7 +112,7 @@ proptest! {
         for replica in &world.replicas {
             let item = replica.filled();
             for &event in &replica.knowledge().known {
-                prop_assert!(event.time <= item.newest_time_of(event.writer), "{:?} in {:?}", event, item);
+                prop_assert!(item.covers(event), "{:?} in {:?}", event, item);
             }
         }
     }

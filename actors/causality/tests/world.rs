@@ -16,6 +16,8 @@ pub(super) enum Token {
     Fresh,
     /// A token that any replica issued earlier.
     Old(prop::sample::Index),
+    /// A token for the dot of one earlier write, which the replica may not have received.
+    Only(prop::sample::Index),
 }
 
 /// One step of a history.
@@ -45,6 +47,7 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => Just(Token::Absent),
         3 => Just(Token::Fresh),
         3 => any::<prop::sample::Index>().prop_map(Token::Old),
+        3 => any::<prop::sample::Index>().prop_map(Token::Only),
     ];
     let step = prop_oneof![
         6 => (replica.clone(), token, 0..3u64, any::<bool>()).prop_map(
@@ -114,6 +117,7 @@ pub(super) struct World {
     /// Every issued token, with its read's knowledge and the events that it covers.
     pub(super) tokens: Vec<(Context, Knowledge, Events)>,
     messages: Vec<(Item<'static>, Knowledge)>,
+    written: Vec<Dot>,
     time: u64,
     writers_drawn: u64,
 }
@@ -203,6 +207,11 @@ impl World {
                 let (context, _, covered) = which.get(&self.tokens);
                 (context.clone(), covered.clone())
             }
+            Token::Only(_) if self.written.is_empty() => (Context::empty(), Events::new()),
+            Token::Only(which) => {
+                let dot = *which.get(&self.written);
+                (Context::only(dot), [dot].into())
+            }
         };
         let Replica { disk, writer, .. } = &mut self.replicas[replica];
         let dot = Dot { writer: *writer, time: self.time };
@@ -211,6 +220,7 @@ impl World {
         disk.clock.raise(dot.writer, dot.time);
         disk.row.strip(&disk.clock);
         disk.knowledge.write(dot, &covered);
+        self.written.push(dot);
     }
 
     fn message_of(&self, replica: usize) -> (Item<'static>, Knowledge) {

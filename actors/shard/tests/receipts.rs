@@ -11,17 +11,16 @@ fn receipts_come_in_the_order_of_the_client_and_only_on_request() {
     let times = |wants_receipts| {
         let plan = WritePlan { wants_receipts, ..sole_plan() };
         let receipts = shard().stage(NOW, &writes, plan, &mut |_| Ok(None)).unwrap().take_receipts();
-        let time = |receipt: &Receipt| receipt.context.pairs().first().map(|pair| pair.1);
-        receipts.iter().map(time).collect::<Vec<_>>()
+        receipts.iter().flat_map(|receipt| receipt.context.dots()).map(|dot| dot.time).collect::<Vec<_>>()
     };
-    assert_eq!(times(true), [Some(1_001), Some(1_000), None], "the second write to b has not seen the first");
+    assert_eq!(times(true), [1_001, 1_000, 1_002]);
     assert_eq!(times(false), []);
 }
 
 proptest! {
     /// Each step is a client, the writer id that coordinates it, whether it reads first, and whether it deletes.
     #[test]
-    fn a_receipt_covers_no_value_of_another_writer(
+    fn a_receipt_covers_the_new_value_and_no_value_of_another_writer(
         steps in proptest::collection::vec((0..3_usize, 0..2_u64, any::<bool>(), any::<bool>()), 1..12),
     ) {
         let writes: Vec<ItemWrite> = steps.iter().map(|_| item_write("k", &Context::empty(), b"v")).collect();
@@ -38,7 +37,7 @@ proptest! {
             let others: Vec<Dot> =
                 new.siblings().filter(|(other, value)| *other != dot && value.bytes().is_some()).map(|(dot, _)| dot).collect();
             prop_assert!(others.iter().all(|other| !receipt.context.covers(*other)));
-            prop_assert_eq!(receipt.context.covers(dot), others.iter().all(|other| other.writer != dot.writer));
+            prop_assert!(receipt.context.covers(dot));
             if new.sibling_count() == 1 {
                 prop_assert_eq!((&receipt.context, receipt.etag), (&new.token_context(), new.etag()));
             } else if !others.is_empty() {

@@ -4,9 +4,9 @@ use troupe_causality::{CLOSED, Context, Item, Value};
 use troupe_shard::clock::{Moment, PeerSide};
 use troupe_shard::message::{MergeAnswer, MergeRequest};
 use troupe_shard::{
-    BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States, UnknownCause, WriteError,
+    BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, ShardLimits, States, UnknownCause, WriteError,
 };
-use troupe_test_engines::{Cluster, partition, texts, with_cluster, with_nodes};
+use troupe_test_engines::{Cluster, partition, texts, with_cluster, with_nodes, with_paused_time};
 use troupe_transport::PeerService;
 
 #[test]
@@ -170,6 +170,38 @@ fn replicas_acknowledge_writes_whichever_writers_each_has_closed() {
                 cluster.write(0, &key, Context::empty(), "value").await.expect("node 1 stores it");
             }
             assert_eq!(node.shards.clock(shard).time_of(WriterId(closed.start)), CLOSED);
+        }
+    });
+}
+
+/// Writes through node `at`, and returns the context of the answer's token.
+async fn save(cluster: &Cluster, at: usize, context: Context, text: String) -> Context {
+    let partition = partition("pk");
+    let shard = partition.shard();
+    let sort_key = SortKey::new("note").expect("it is short");
+    let write = ItemWrite { partition, sort_key, context, value: Value::Bytes(text.into_bytes().into()) };
+    let receipts = cluster.nodes[at].replicas.write(&cluster.layout, shard, Arc::new(vec![write])).await;
+    receipts.expect("a quorum stores it").remove(0).context
+}
+
+/// Nodes 1 and 2 have no link, so each coordinates saves whose predecessor it has not received, and holds values that
+/// are overwritten.
+#[test]
+fn devices_that_save_with_their_own_last_tokens_leave_one_value_each_whichever_node_coordinates() {
+    with_paused_time(async {
+        let limits = ShardLimits { concurrent_values_max: 5, ..ShardLimits::default() };
+        let cluster = Cluster::start_with_limits(3, 3, limits).await;
+        cluster.network.sever(cluster.nodes[1].id, cluster.nodes[2].id);
+        save(&cluster, 1, Context::empty(), "other".to_owned()).await;
+        let mut ann = Context::empty();
+        let mut bob = Context::empty();
+        for turn in 0..40 {
+            ann = save(&cluster, 1 + turn % 2, ann, format!("ann {turn}")).await;
+            bob = save(&cluster, 1 + turn / 3 % 2, bob, format!("bob {turn}")).await;
+            assert_eq!(cluster.held(0, "note"), [&format!("ann {turn}"), &format!("bob {turn}"), "other"]);
+        }
+        for at in 0..3 {
+            assert_eq!(cluster.values(at, "note").await.expect("a quorum"), ["ann 39", "bob 39", "other"]);
         }
     });
 }

@@ -196,6 +196,7 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (Mutation::StateSentStripped, &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD]),
     (Mutation::MergeSentAsDelta, &[of_a_cluster::held::EXACT, of_a_cluster::readable::READABLE]),
     (Mutation::OwnClockLeftOutOfMerges, &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD]),
+    (Mutation::OverwrittenDotForgotten, &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD]),
     (Mutation::MergeReplaces, &[of_a_cluster::held::EXACT, of_a_cluster::readable::READABLE]),
     (
         Mutation::MergeAcknowledgedBeforeTheCommit,

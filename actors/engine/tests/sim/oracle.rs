@@ -4,6 +4,7 @@
 //! of an item's applied writes that no other applied write covers.
 
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
+use crate::token::Token;
 use std::collections::BTreeMap;
 use troupe_base::ids::WriterId;
 use troupe_causality::{CLOSED, Context, Dot};
@@ -102,6 +103,8 @@ pub(crate) struct Tried {
     pub(crate) past: Writes,
     pub(crate) dot: Option<Dot>,
     pub(crate) fate: Fate,
+    /// The token that a plain write is answered with.
+    pub(crate) receipt: Option<Token>,
 }
 
 /// The history of one item on one disk.
@@ -213,7 +216,7 @@ impl Oracle {
         // Values differ in length, so that a wrong byte counter is detected.
         let value = format!("{:0width$}", id.0, width = 4 + id.0 % 5).into_bytes();
         let value = (!is_delete).then_some(value);
-        self.tried.push(Tried { item, value, past, dot: None, fate: Fate::Open });
+        self.tried.push(Tried { item, value, past, dot: None, fate: Fate::Open, receipt: None });
         id
     }
 
@@ -262,6 +265,10 @@ impl Oracle {
     /// Records what a conditional write overwrites, which is known only once it is decided.
     pub(crate) fn overwrites(&mut self, id: WriteId, past: Writes) {
         self.tried[id.0].past = past;
+    }
+
+    pub(crate) fn record_receipt(&mut self, id: WriteId, receipt: Token) {
+        self.tried[id.0].receipt = Some(receipt);
     }
 
     pub(crate) fn record_outcome(&mut self, id: WriteId, fate: Fate) {

@@ -38,6 +38,8 @@ pub(crate) enum Part {
     PollQuorums,
     /// Transactions with ids, their repetitions, and purges. Only runs with conditional writes have them.
     Transactions,
+    /// Writes with the token of the client's last write.
+    Saves,
 }
 
 impl Part {
@@ -59,6 +61,7 @@ impl Part {
         Part::Followers,
         Part::Operators,
         Part::TombstoneCollection,
+        Part::Saves,
     ];
 
     /// The parts of a run of a cluster.
@@ -87,6 +90,7 @@ impl Part {
         Part::LayoutsDuringRecovery,
         Part::PollQuorums,
         Part::Transactions,
+        Part::Saves,
     ];
 }
 
@@ -114,7 +118,13 @@ impl Shape {
     /// The shape of the recorded seeds: without the parts that were added after those seeds were found.
     pub(crate) fn of_kept_runs() -> Shape {
         Shape {
-            without: vec![Part::Factors, Part::Withdrawals, Part::LayoutsDuringRecovery, Part::PollQuorums],
+            without: vec![
+                Part::Factors,
+                Part::Withdrawals,
+                Part::LayoutsDuringRecovery,
+                Part::PollQuorums,
+                Part::Saves,
+            ],
             ..Shape::whole()
         }
     }

@@ -18,7 +18,11 @@ pub(crate) struct Token {
 impl Token {
     /// The token of a read that returned `item`. `known` is what the reader then knows.
     pub(crate) fn of(item: &Item<'_>, oracle: &Oracle, known: &Writes) -> Token {
-        let context = item.token_context();
+        Token::with(item.token_context(), oracle, known)
+    }
+
+    /// The token with this context, from a replica that knows `known`.
+    pub(crate) fn with(context: Context, oracle: &Oracle, known: &Writes) -> Token {
         let is_covered = |id: &WriteId| oracle.tried(*id).dot.is_some_and(|dot| context.covers(dot));
         let seen = known.iter().filter(is_covered).collect();
         Token { context, seen }

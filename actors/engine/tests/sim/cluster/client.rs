@@ -7,7 +7,7 @@ use super::world::{Cluster, Message};
 use crate::follower::Follower;
 use crate::invariants::Violation;
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
-use crate::oracle::{WriteId, Writes};
+use crate::oracle::{Fate, WriteId, Writes};
 use crate::random::Random;
 use crate::shape::{Part, Shape};
 use crate::token::{SentToken, Token};
@@ -112,6 +112,7 @@ impl Workload {
 #[derive(Default)]
 pub(crate) struct Client {
     tokens: Vec<(ItemIndex, Token)>,
+    last_write: Option<WriteId>,
     waits_for: Option<RequestNumber>,
     /// Whether it waits for a single node to start.
     is_paused: bool,
@@ -216,13 +217,16 @@ impl Cluster {
         }
         let mut writes = Vec::new();
         for _ in 0..count {
-            let item = self.any_item();
-            let token = self.any_token(client, item);
+            let (item, token) = self.any_save(client).unwrap_or_else(|| {
+                let item = self.any_item();
+                (item, self.any_token(client, item))
+            });
             let is_delete = self.random.percent(self.workload.delete_percent);
             // The node will refuse a token of another item.
             let own = token.as_ref().filter(|(issued_for, _)| *issued_for == item);
             let seen = own.map_or(Writes::default(), |(_, token)| token.seen);
             let id = self.oracle.try_write(item, is_delete, seen);
+            self.clients[client].last_write = Some(id);
             self.note(
                 "a client wants write {} on item {}: {?a value|a deletion}",
                 &[id.0 as u64, item.0 as u64, u64::from(is_delete)],
@@ -231,6 +235,14 @@ impl Cluster {
             writes.push((id, token.map(|(issued_for, token)| SentToken::new(issued_for, &token))));
         }
         ClientRequest::Write(writes)
+    }
+
+    /// Sometimes the item of the client's last write, with the token that this write was answered with.
+    fn any_save(&mut self, client: usize) -> Option<(ItemIndex, Option<(ItemIndex, Token)>)> {
+        let last = self.oracle.tried(self.clients[client].last_write?);
+        let receipt = last.receipt.clone().filter(|_| last.fate == Fate::Acknowledged)?;
+        let saves = self.shape.has(Part::Saves) && self.random.percent(30);
+        saves.then_some((last.item, Some((last.item, receipt))))
     }
 
     fn any_token(&mut self, client: usize, item: ItemIndex) -> Option<(ItemIndex, Token)> {

@@ -360,9 +360,7 @@ impl Cluster {
 
     /// Those of the `known` writes that the context of `item` covers, or that have no dot.
     fn claimed(&self, item: &Item<'_>, known: &Writes) -> Writes {
-        let is_claimed = |id: &WriteId| {
-            self.oracle.tried(*id).dot.is_none_or(|dot| dot.time <= item.newest_time_of(dot.writer))
-        };
+        let is_claimed = |id: &WriteId| self.oracle.tried(*id).dot.is_none_or(|dot| item.covers(dot));
         known.iter().filter(is_claimed).collect()
     }
 }

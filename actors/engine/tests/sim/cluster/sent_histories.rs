@@ -5,7 +5,6 @@ use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Histories, Oracle, Writes};
 use std::collections::VecDeque;
-use troupe_causality::Dot;
 use troupe_shard::States;
 
 /// The number of snapshots that are kept. No message waits for more steps.
@@ -33,12 +32,7 @@ impl Moments {
                 let live: Writes = item.siblings().filter_map(|(dot, _)| oracle.by_dot(dot)).collect();
                 item.fill(&states.clock);
                 let mut known = held.of(at).known.iter().filter_map(|id| oracle.tried(id).dot);
-                let covers = |dot: Dot| {
-                    item.branches()
-                        .iter()
-                        .any(|branch| branch.writer == dot.writer && branch.seen >= dot.time)
-                };
-                held.of(at).live() == live && known.all(covers)
+                held.of(at).live() == live && known.all(|dot| item.covers(dot))
             })
         };
         self.0.iter().rfind(|held| is_it(held)).cloned().ok_or_else(|| Violation {

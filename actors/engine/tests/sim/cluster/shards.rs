@@ -13,6 +13,7 @@ use crate::disk::{stored_item, stored_row};
 use crate::invariants::{Violation, dots, refused, require};
 use crate::keyspace::{BANK, ItemIndex, PARTITIONS, SHARDS};
 use crate::oracle::{History, WriteId};
+use crate::token::Token;
 use troupe_anti_entropy::{self as anti_entropy, MergeId};
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::ItemKey;
@@ -20,7 +21,7 @@ use troupe_base::limits::PEER_TICK_MS;
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::Layout;
 use troupe_quorum::write::core::{WriteAttempt, write_plan};
-use troupe_shard::{Effect, Event, ItemWrite, RequestId, States, WriteError};
+use troupe_shard::{Effect, Event, ItemWrite, RequestId, States, WriteError, WritePlan};
 use troupe_store::Write;
 use troupe_store::lane::{Batch, BatchId, Fence, Owner, PersistError};
 
@@ -95,19 +96,39 @@ impl Cluster {
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_item(&machine.disk, key));
+        let plan = plan.map(|plan| WritePlan { wants_receipts: true, ..plan });
         let staged = plan.and_then(|plan| process.shards[shard].stage(now, &writes, plan, &mut read));
         process.requests_to_shards += 1;
         let request = RequestId(process.requests_to_shards);
         let changes = ids.iter().map(|id| Change::Write(*id)).collect();
-        process.writing.insert((shard, request), Writing { origin, layout: Some(layout), ids: Some(ids) });
+        let writing = Writing { origin, layout: Some(layout), ids: Some(ids.clone()) };
+        process.writing.insert((shard, request), writing);
         self.note(
             "node {}, shard {}, request {}: {} writes",
             &[node as u64, shard as u64, request.0, writes.len() as u64],
         );
-        match staged {
-            Ok(staged) => self.shard_steps(node, shard, Event::Submit { request, staged }, changes),
-            Err(error) => self.shard_answers(node, shard, request, Err(error)),
-        }
+        let mut staged = match staged {
+            Ok(staged) => staged,
+            Err(error) => return self.shard_answers(node, shard, request, Err(error)),
+        };
+        let receipts = staged.take_receipts();
+        self.shard_steps(node, shard, Event::Submit { request, staged }, changes)?;
+        ids.into_iter()
+            .zip(receipts)
+            .try_for_each(|(id, receipt)| self.keep_receipt(node, id, receipt.context))
+    }
+
+    /// Records the token of a write that `node` has just submitted, and checks which values it covers.
+    fn keep_receipt(&mut self, node: usize, id: WriteId, context: Context) -> Result<(), Violation> {
+        let history = self.known_to_shard(node, self.oracle.tried(id).item);
+        let token = Token::with(context, &self.oracle, &history.known);
+        let others = history.live().both(&token.seen).iter().filter(|other| *other != id).collect();
+        let is_right = token.seen.contains(id) && self.oracle.are_deletions(&others);
+        require("the token of a write covers its value and no other", is_right, || {
+            format!("{id:?}: {token:?}")
+        })?;
+        self.oracle.record_receipt(id, token);
+        Ok(())
     }
 
     /// Has a shard merge another replica's states.

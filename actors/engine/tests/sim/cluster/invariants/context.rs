@@ -4,13 +4,13 @@ use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::oracle::{Fate, WriteId, Writes};
 use troupe_anti_entropy::ShardTask;
-use troupe_causality::{CLOSED, Context};
+use troupe_causality::{CLOSED, Item};
 
 pub(crate) const TRUE: &str = "a replica claims to know nothing that it never took in";
 pub(crate) const WHOLE: &str = "a replica at rest knows everything that it took in";
 
-/// The context that a replica sends for an item: that of its state, filled with its shard clock.
-fn claims(cluster: &Cluster, node: usize, at: ItemIndex) -> Option<Context> {
+/// The state that a replica sends for an item, filled with its shard clock.
+fn claims(cluster: &Cluster, node: usize, at: ItemIndex) -> Option<Item<'static>> {
     let machine = &cluster.machines[node];
     // A replica sends nothing if it has no peer, or is being removed.
     let held = machine.process.as_ref()?.entropy.core.task(SHARDS[at.shard()]);
@@ -18,18 +18,15 @@ fn claims(cluster: &Cluster, node: usize, at: ItemIndex) -> Option<Context> {
         return None;
     }
     let core = &machine.process.as_ref()?.shards[at.shard()];
-    let mut context = core.clock().advertised();
-    let item = stored_item(&machine.disk, at.key()).unwrap_or_default();
-    for branch in item.branches() {
-        context.raise(branch.writer, branch.seen);
-    }
-    Some(context)
+    let mut item = stored_item(&machine.disk, at.key()).unwrap_or_default().into_owned();
+    item.fill(&core.clock().advertised());
+    Some(item)
 }
 
 fn named<'c>(
     cluster: &'c Cluster,
     at: ItemIndex,
-    context: &'c Context,
+    context: &'c Item<'static>,
 ) -> impl Iterator<Item = (WriteId, bool)> {
     let dots = cluster.oracle.dots();
     let dots = dots.filter(move |(_, id)| cluster.oracle.tried(*id).item == at);
@@ -41,8 +38,9 @@ fn named<'c>(
 pub(crate) fn late(cluster: &Cluster, node: usize, at: ItemIndex) -> Writes {
     let Some(context) = claims(cluster, node, at) else { return Writes::default() };
     let promised = cluster.promises.of(at);
-    let is_closed =
-        |id: WriteId| cluster.oracle.tried(id).dot.is_some_and(|dot| context.time_of(dot.writer) == CLOSED);
+    let is_closed = |id: WriteId| {
+        cluster.oracle.tried(id).dot.is_some_and(|dot| context.newest_time_of(dot.writer) == CLOSED)
+    };
     named(cluster, at, &context)
         .map(|(id, _)| id)
         .filter(|id| is_closed(*id) && !promised.contains(*id))
@@ -62,8 +60,9 @@ pub(crate) fn check(cluster: &Cluster, node: usize, at: ItemIndex) -> Result<(),
     let Some(context) = claims(cluster, node, at) else { return Ok(()) };
     let known = cluster.machines[node].disk.held.of(at).known;
     let promised = cluster.promises.of(at);
-    let is_closed =
-        |id: WriteId| cluster.oracle.tried(id).dot.is_some_and(|dot| context.time_of(dot.writer) == CLOSED);
+    let is_closed = |id: WriteId| {
+        cluster.oracle.tried(id).dot.is_some_and(|dot| context.newest_time_of(dot.writer) == CLOSED)
+    };
     let is_late = |id: WriteId| is_closed(id) && !promised.contains(id);
     let mut claimed = named(cluster, at, &context).filter(|(_, is_claimed)| *is_claimed);
     // No replica holds a refused write.

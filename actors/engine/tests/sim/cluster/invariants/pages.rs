@@ -12,7 +12,7 @@ pub(crate) fn check_joined(merged: &SourcePage<'_>, fetched: &[ReplicaPage<'_>])
     for (key, state) in fetched.iter().flat_map(|replica| &replica.page.items) {
         let returned = merged.items.iter().filter(|(other, _)| other == key);
         for (dot, _) in returned.flat_map(|(_, item)| item.siblings()) {
-            if dot.time <= state.newest_time_of(dot.writer) && state.siblings().all(|(live, _)| live != dot) {
+            if state.covers(dot) && state.siblings().all(|(live, _)| live != dot) {
                 return Err(Violation {
                     invariant: JOINED,
                     what: format!("{key} has {dot:?} despite {state:?}"),
