@@ -17,7 +17,7 @@ use futures_util::stream::{poll_fn, unfold};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -25,9 +25,9 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS, ANTI_ENTROPY_INBOX_MAX,
-    ANTI_ENTROPY_KEYS_MAX, ANTI_ENTROPY_PAGE_YIELD_MS_MAX, ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX,
-    ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_SLICE_BYTES, ANTI_ENTROPY_SLICE_ITEMS, ANTI_ENTROPY_TICK_MS,
-    ANTI_ENTROPY_YIELD_MS,
+    ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_KEYS_MAX, ANTI_ENTROPY_PAGE_YIELD_MS_MAX,
+    ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX, ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_SLICE_BYTES,
+    ANTI_ENTROPY_SLICE_ITEMS, ANTI_ENTROPY_TICK_MS, ANTI_ENTROPY_YIELD_MS,
 };
 use troupe_control::layout::{CurrentLayout, LayoutUse, ShardSet};
 use troupe_garbage_collection::removal::remove;
@@ -75,12 +75,9 @@ impl AntiEntropy {
         }
         let core = AntiEntropyCore::new(parts.node, parts.boot, AntiEntropyLimits::default(), stored);
         let progress = Arc::new(ArcSwap::from_pointee(AntiEntropyProgress::default()));
-        let published = Arc::clone(&progress);
-        let rate = Arc::new(ArcSwap::from_pointee(Rate::UNLIMITED));
-        let wanted = Arc::clone(&rate);
-        let manual_comparisons = Arc::new(Mutex::new(Vec::new()));
-        let requested = Arc::clone(&manual_comparisons);
         let (results, mut finished_tasks) = mpsc::unbounded_channel();
+        let rate = Arc::new(ArcSwap::from_pointee(Rate::UNLIMITED));
+        let handle = AntiEntropy { progress: Arc::clone(&progress), rate, events: results.clone() };
         drop(AntiEntropyActor::start_in_arbiter(arbiter, move |context| {
             context.add_stream(poll_fn(move |waker| inputs.poll_recv(waker)));
             context.add_stream(poll_fn(move |waker| finished_tasks.poll_recv(waker)));
@@ -94,27 +91,31 @@ impl AntiEntropy {
                 parts,
                 started: monotonic_now(),
                 responders: BTreeMap::new(),
-                requests: IncomingIds::default(),
+                last_request: 0,
                 notifier: ShardNotifier::default(),
                 results,
                 links: BTreeSet::new(),
                 layout: None,
                 last_tick_ms: 0,
-                progress: published,
-                rate: Rate::UNLIMITED,
-                wanted,
-                manual_comparisons: requested,
+                has_news: true,
+                progress,
             }
         }));
-        Ok((AntiEntropy { progress, rate, manual_comparisons }, AntiEntropyService { inputs: sender }))
+        Ok((handle, AntiEntropyService { inputs: sender }))
     }
 }
 
 enum TaskResult {
-    /// A peer responded, a merge finished, or a shard was removed.
+    /// A peer responded, a merge finished, a shard was removed, or an operator asks for something.
     Event(Box<Event>),
     /// A shard has received its updates.
     Delivered(ShardIndex),
+}
+
+impl From<Event> for TaskResult {
+    fn from(event: Event) -> TaskResult {
+        TaskResult::Event(Box::new(event))
+    }
 }
 
 /// At least one shard has published a new status.
@@ -141,7 +142,7 @@ struct AntiEntropyActor {
     reads: Rc<Semaphore>,
     /// Peers' requests that wait for a response.
     responders: BTreeMap<IncomingId, oneshot::Sender<AntiEntropyResponse>>,
-    requests: IncomingIds,
+    last_request: u64,
     notifier: ShardNotifier,
     /// Background tasks send their results here.
     results: mpsc::UnboundedSender<TaskResult>,
@@ -151,13 +152,9 @@ struct AntiEntropyActor {
     layout: Option<LayoutUse>,
     /// When the core received its last [`Event::Tick`].
     last_tick_ms: u64,
+    /// Whether more than the time has changed since `progress`.
+    has_news: bool,
     progress: Arc<ArcSwap<AntiEntropyProgress>>,
-    /// The rate that the core received last.
-    rate: Rate,
-    /// The rate that an operator has set.
-    wanted: Arc<ArcSwap<Rate>>,
-    /// Comparisons that an operator has requested.
-    manual_comparisons: Arc<Mutex<Vec<CompareNow>>>,
 }
 
 impl Actor for AntiEntropyActor {
@@ -178,7 +175,8 @@ impl StreamHandler<IncomingRequest> for AntiEntropyActor {
                     // The requester may have disconnected.
                     return drop(answer.send(AntiEntropyResponse::Declined));
                 }
-                let request = self.requests.next();
+                self.last_request += 1;
+                let request = IncomingId(self.last_request);
                 self.responders.insert(request, answer);
                 self.step(Event::Asked { request, from, question: *question });
             }
@@ -225,6 +223,7 @@ impl AntiEntropyActor {
     }
 
     fn step(&mut self, event: Event) {
+        self.has_news |= !matches!(event, Event::Tick);
         for effect in self.core.step(self.now_ms(), event, &self.replica) {
             self.run(effect);
         }
@@ -247,18 +246,20 @@ impl AntiEntropyActor {
         self.pace.has_clients();
         self.check_layout();
         self.check_links();
-        self.check_operator_requests();
         self.tick_core();
-        if self.last_tick_ms >= self.progress.load().now_ms + ANTI_ENTROPY_PROGRESS_MS {
+        let layout = (self.parts.layout)();
+        let is_settled = layout.is_assigned() && layout.live_versions().count() == 1;
+        let is_idle = is_settled && self.core.is_idle_until(self.last_tick_ms + ANTI_ENTROPY_IDLE_TICK_MS);
+        self.has_news |= !is_idle || self.progress.load().is_handing_over();
+        let interval_ms = if self.has_news { ANTI_ENTROPY_PROGRESS_MS } else { ANTI_ENTROPY_INTERVAL_MS };
+        if self.last_tick_ms >= self.progress.load().now_ms + interval_ms {
             self.publish_progress();
             self.check_voided();
+            self.has_news = false;
             self.report_synced();
             // Drop the requests of peers that disconnected or timed out.
             self.responders.retain(|_, answer| !answer.is_closed());
         }
-        let layout = (self.parts.layout)();
-        let is_settled = layout.is_assigned() && layout.live_versions().count() == 1;
-        let is_idle = is_settled && self.core.is_idle_until(self.last_tick_ms + ANTI_ENTROPY_IDLE_TICK_MS);
         let pause_ms = if is_idle { ANTI_ENTROPY_IDLE_TICK_MS } else { ANTI_ENTROPY_TICK_MS };
         context.run_later(Duration::from_millis(pause_ms), AntiEntropyActor::tick);
     }
@@ -289,19 +290,10 @@ impl AntiEntropyActor {
             for peer in before.symmetric_difference(&up) {
                 self.step(Event::Link { peer: *peer, is_up: up.contains(peer) });
             }
-        }
-    }
-
-    fn check_operator_requests(&mut self) {
-        let wanted = **self.wanted.load();
-        if wanted != self.rate {
-            self.rate = wanted;
-            self.step(Event::Rate(wanted));
-        }
-        let manual_comparisons =
-            std::mem::take(&mut *self.manual_comparisons.lock().unwrap_or_else(PoisonError::into_inner));
-        for what in manual_comparisons {
-            self.step(Event::CompareNow(what));
+            // Only the others can now bring the last writes of a peer that has gone.
+            if !before.is_subset(&up) {
+                self.step(Event::CompareNow(CompareNow::All));
+            }
         }
     }
 
@@ -365,7 +357,7 @@ impl AntiEntropyActor {
             }),
             Some(NotifierAction::Remove) => self.spawn(async move {
                 remove(shards, shard).await;
-                TaskResult::Event(Box::new(Event::Removed(shard)))
+                Event::Removed(shard).into()
             }),
             None => {}
         }
@@ -378,8 +370,7 @@ impl AntiEntropyActor {
 
     fn ask(&self, ask: AskId, peer: NodeId, question: AntiEntropyRequest) {
         if matches!(question, AntiEntropyRequest::Push(..)) && self.is_backlogged(peer) {
-            let failed = Event::Answered { ask, answer: None, bytes: 0 };
-            return self.spawn(async { TaskResult::Event(Box::new(failed)) });
+            return self.spawn(async move { Event::Answered { ask, answer: None, bytes: 0 }.into() });
         }
         let body = question.encode();
         let sent = body.len() as u64;
@@ -391,7 +382,7 @@ impl AntiEntropyActor {
             let (reply, _) = join(asked, OptionFuture::from(own_rows)).await;
             let received = reply.as_ref().map_or(0, |body| body.len() as u64);
             let answer = reply.ok().and_then(|body| AntiEntropyResponse::decode(&body).ok());
-            TaskResult::Event(Box::new(Event::Answered { ask, answer, bytes: sent + received }))
+            Event::Answered { ask, answer, bytes: sent + received }.into()
         });
     }
 
@@ -430,9 +421,6 @@ impl AntiEntropyActor {
         let reads = Rc::clone(&self.reads);
         let shards = self.parts.shards.clone();
         async move {
-            if question.shard().is_none() {
-                return AntiEntropyResponse::Declined;
-            }
             let replica = StoredReplica { shards: shards.clone() };
             let read = move || respond(&replica, &question, ResponseLimits::default());
             if !shards.store().has_disk() {
@@ -449,7 +437,7 @@ impl AntiEntropyActor {
         let pace = Rc::clone(&self.pace);
         self.spawn(async move {
             let outcome = pace.merge(states, async |slice| shards.merge(shard, slice).await).await.into();
-            TaskResult::Event(Box::new(Event::Merged { merge, outcome }))
+            Event::Merged { merge, outcome }.into()
         });
     }
 }
@@ -475,32 +463,30 @@ enum IncomingRequest {
 /// A handle to the anti-entropy actor. Cheap to clone.
 #[derive(Clone)]
 pub struct AntiEntropy {
-    pub(super) progress: Arc<ArcSwap<AntiEntropyProgress>>,
-    pub(super) rate: Arc<ArcSwap<Rate>>,
-    manual_comparisons: Arc<Mutex<Vec<CompareNow>>>,
+    progress: Arc<ArcSwap<AntiEntropyProgress>>,
+    rate: Arc<ArcSwap<Rate>>,
+    events: mpsc::UnboundedSender<TaskResult>,
 }
 
 impl AntiEntropy {
-    /// The counters, about a second old.
+    /// The counters, about a second after they change.
     pub fn progress(&self) -> Arc<AntiEntropyProgress> {
         self.progress.load_full()
     }
 
-    /// Requests comparisons at the next tick.
+    /// Requests comparisons ahead of schedule. Like a new rate, it is lost only if the actor has ended.
     pub fn compare_now(&self, what: CompareNow) {
-        let mut manual_comparisons = self.manual_comparisons.lock().unwrap_or_else(PoisonError::into_inner);
-        if !manual_comparisons.contains(&what) {
-            manual_comparisons.push(what);
-        }
+        let _ = self.events.send(Event::CompareNow(what).into());
     }
 
     pub fn rate(&self) -> Rate {
         **self.rate.load()
     }
 
-    /// Changes the rate limit, from the next tick on.
+    /// Changes the rate limit.
     pub fn set_rate(&self, rate: Rate) {
         self.rate.store(Arc::new(rate));
+        let _ = self.events.send(Event::Rate(rate).into());
     }
 }
 
@@ -532,19 +518,6 @@ impl PeerService for AntiEntropyService {
         if is_up {
             let _ = self.inputs.try_send(IncomingRequest::Linked(peer));
         }
-    }
-}
-
-/// Allocates ids for incoming requests.
-#[derive(Debug, Default)]
-struct IncomingIds {
-    next: u64,
-}
-
-impl IncomingIds {
-    fn next(&mut self) -> IncomingId {
-        self.next += 1;
-        IncomingId(self.next)
     }
 }
 

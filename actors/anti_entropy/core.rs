@@ -8,8 +8,10 @@ use super::round_queue::{
 };
 use super::schedule::{ReplicaPair, Schedule, Urgency};
 use crate::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
-use crate::message::{AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, ExpectedSides, RoundStart};
-use crate::replica::{LocalReplica, ShardSummary};
+use crate::message::{
+    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, ExpectedSides, RoundStart,
+};
+use crate::replica::LocalReplica;
 use crate::round::{Round, RoundInput, RoundOutput};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage;
@@ -17,6 +19,7 @@ use troupe_base::coverage::Situation;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{ANTI_ENTROPY_COPY_PAGES, ANTI_ENTROPY_PUSHES_MAX};
 use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::Context;
 use troupe_shard::{PeerSide, Register, ReplicaStatus, RoundEnd, States};
 use troupe_store::StoreError;
 
@@ -63,6 +66,10 @@ impl TrackedShard {
             is_being_removed: false,
         }
     }
+
+    fn serves(&self, peer: NodeId) -> bool {
+        self.catch_up.is_served() && self.peers.contains(&peer)
+    }
 }
 
 impl AntiEntropyCore {
@@ -82,7 +89,7 @@ impl AntiEntropyCore {
             limits,
             moment: 0,
             shards,
-            schedule: Schedule::default(),
+            schedule: Schedule::new(limits),
             rounds: Rounds::default(),
             throttle: Throttle::new(limits.rate),
             pushes: BTreeMap::new(),
@@ -201,8 +208,8 @@ impl AntiEntropyCore {
         self.schedule_served_shards();
         if is_acked_anew {
             // Comparisons now count for gained shards.
-            self.schedule.compare_now(|shard| {
-                self.shards.get(&shard).is_some_and(|held| held.catch_up.target().is_some())
+            self.schedule.compare_now(|pair| {
+                self.shards.get(&pair.shard).is_some_and(|held| held.catch_up.target().is_some())
             });
         }
     }
@@ -225,7 +232,7 @@ impl AntiEntropyCore {
                 matches!(held.catch_up.task(), ShardTask::Receive | ShardTask::Recover(_))
             })
         };
-        self.schedule.compare_now(|shard| what != CompareNow::Incomplete || is_catching_up(shard));
+        self.schedule.compare_now(|pair| what != CompareNow::Incomplete || is_catching_up(pair.shard));
     }
 
     fn removed(&mut self, index: ShardIndex, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
@@ -256,18 +263,17 @@ impl AntiEntropyCore {
         }
     }
 
-    /// This replica's side at the start of a comparison; `None` if the shard is not served.
-    fn side(
+    /// This replica's side at the start of a comparison; `None` if the shard is not served to `peer`, or cannot be read.
+    fn side_for(
         &self,
+        peer: NodeId,
         shard: ShardIndex,
         replica: &dyn LocalReplica,
-    ) -> Result<Option<ComparisonSide>, StoreError> {
-        let Some(held) = self.shards.get(&shard).filter(|shard| shard.catch_up.is_served()) else {
-            return Ok(None);
-        };
-        let summary = replica.summary(shard)?;
+    ) -> Option<ComparisonSide> {
+        let held = self.shards.get(&shard).filter(|held| held.serves(peer))?;
+        let summary = replica.summary(shard).ok()?;
         let is_in_step = held.peers.iter().any(|&peer| self.schedule.is_in_step(ReplicaPair { shard, peer }));
-        Ok(Some(ComparisonSide {
+        Some(ComparisonSide {
             writer: summary.writer,
             committed: summary.committed,
             // The shard may not have received `Transition::Gained` yet.
@@ -275,16 +281,12 @@ impl AntiEntropyCore {
             digest: summary.digest,
             learned: summary.learned,
             under_way: summary.under_way,
-            wants_clock: false,
-            clock: None,
             finished: summary.finished,
-            wants_register: false,
-            register: None,
             items: replica.items(shard),
-            outcomes_upto_ms: None,
             // A replica with a full disk starts no rounds, so its peers must not wait for that.
             is_returning: !is_in_step && !self.full.contains_key(&self.me),
-        }))
+            ..ComparisonSide::default()
+        })
     }
 
     /// Records a comparison whose differences are all merged and durable here. Returns whether this replica still needs
@@ -295,14 +297,16 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) -> Result<bool, StoreError> {
-        let FinishedComparison { shard: index, peer, own, theirs, began, is_answer } = outcome;
-        let index = *index;
-        let peer = *peer;
-        let began = *began;
-        let Some(shard) = self.shards.get_mut(&index) else { return Ok(false) };
-        if replica.summary(index)?.writer != own.writer {
-            return Ok(shard.catch_up.waits_for(peer, self.me, &shard.view));
+        let &FinishedComparison { pair, ref own, ref theirs, began, is_answer } = outcome;
+        let ReplicaPair { shard: index, peer } = pair;
+        // An idle node does not wake its shards.
+        if urgency(self.shards.get(&index)) == Urgency::Routine && self.schedule.is_repeated(outcome) {
+            return Ok(false);
         }
+        if replica.summary(index)?.writer != own.writer {
+            return Ok(self.awaits(pair));
+        }
+        let Some(shard) = self.shards.get_mut(&index) else { return Ok(false) };
         let acked_at = |version: u64| self.acked_at.range(version..).map(|(_, at)| *at).min();
         let since = match shard.catch_up.task() {
             ShardTask::Receive | ShardTask::Maintain(_) => shard.catch_up.target().and_then(acked_at),
@@ -323,7 +327,7 @@ impl AntiEntropyCore {
                 },
                 others: shard.peers.clone(),
                 under_way: own.under_way.union(&theirs.under_way).copied().collect(),
-                is_answer: *is_answer,
+                is_answer,
                 clock: theirs.clock.clone().unwrap_or_default(),
                 register: register.cloned().unwrap_or_default(),
             },
@@ -331,16 +335,12 @@ impl AntiEntropyCore {
         // An incomplete replica also needs the peer's clock: only the clock covers collected tombstones. A replica that
         // catches up needs the peer's register: a proposal may be chosen and not be in any row yet.
         let has_all = (own.is_complete || theirs.clock.is_some()) && register.is_some();
-        let counts_since = since.filter(|_| *is_answer && has_all);
+        let counts_since = since.filter(|_| is_answer && has_all);
         let with = Counterpart { peer, is_complete: theirs.is_complete, began };
         if let Some(transition) = shard.catch_up.compared(with, self.me, &shard.view, counts_since) {
             effects.push(Effect::Transition { shard: index, transition });
         }
-        Ok(since.is_some() && shard.catch_up.waits_for(peer, self.me, &shard.view))
-    }
-
-    fn began(&self) -> RoundStart {
-        RoundStart { boot: self.boot, moment: self.moment }
+        Ok(since.is_some() && self.awaits(pair))
     }
 
     fn next_id(&mut self) -> u64 {
@@ -352,19 +352,17 @@ impl AntiEntropyCore {
 
     /// Sends each available peer the sides of the shards that are due, and one hash for those that have not changed.
     fn compare_due(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        let shards = &self.shards;
-        let due = self.schedule.due(now_ms, &self.limits, |shard| urgency(shards.get(&shard)));
-        for (peer, due) in due {
+        for (peer, due) in self.schedule.due(now_ms, |shard| urgency(self.shards.get(&shard))) {
             let mut sides = Vec::with_capacity(due.len());
             let mut expected = BTreeMap::new();
             for shard in due {
                 let pair = ReplicaPair { shard, peer };
-                let Ok(Some(own)) = self.asking_side(shard, replica) else {
+                let Some(own) = self.asking_side(pair, replica) else {
                     // The shard may be readable at the next attempt.
-                    self.schedule.failed(pair, now_ms, &self.limits);
+                    self.schedule.failed(pair, now_ms);
                     continue;
                 };
-                match own.quiet().and_then(|own| self.schedule.expected(pair, own)) {
+                match self.schedule.expected(pair, &own) {
                     Some(theirs) => _ = expected.insert(shard, (own, theirs)),
                     None => sides.push((shard, own)),
                 }
@@ -383,17 +381,15 @@ impl AntiEntropyCore {
     }
 
     /// This node's side of a comparison that it initiates.
-    fn asking_side(
-        &self,
-        shard: ShardIndex,
-        replica: &dyn LocalReplica,
-    ) -> Result<Option<ComparisonSide>, StoreError> {
-        let Some(side) = self.side(shard, replica)? else { return Ok(None) };
-        let is_any_unreachable =
-            self.shards.get(&shard).is_some_and(|held| self.schedule.is_any_unreachable(&held.peers));
-        let wants_clock = is_any_unreachable || !side.is_complete;
-        let wants_register = urgency(self.shards.get(&shard)) != Urgency::Routine;
-        Ok(Some(ComparisonSide { wants_clock, wants_register, ..side }))
+    fn asking_side(&self, pair: ReplicaPair, replica: &dyn LocalReplica) -> Option<ComparisonSide> {
+        let mut side = self.side_for(pair.peer, pair.shard, replica)?;
+        let held = self.shards.get(&pair.shard);
+        if let Some(reached) = self.schedule.reached_writers(pair, &held?.peers, &side) {
+            let clock = replica.states(pair.shard, &[], 0).ok()?.clock;
+            side.clock_digest = Some(ClockDigest::of(&clock, reached));
+        }
+        side.wants_register = urgency(held) != Urgency::Routine;
+        Some(side)
     }
 
     /// Handles the response to a [`AntiEntropyRequest::Compare`], or its failure.
@@ -415,20 +411,15 @@ impl AntiEntropyCore {
         }
         sides.extend(expected.into_iter().map(|(shard, (own, _))| (shard, own)));
         let (their_moment, theirs) = match answer {
-            Some(AntiEntropyResponse::Compared(their_moment, theirs)) if theirs.len() == sides.len() => {
-                (their_moment, theirs)
+            Some(AntiEntropyResponse::Compared(moment, theirs)) if theirs.len() == sides.len() => {
+                (moment, theirs)
             }
-            Some(_) | None => {
-                for (shard, _) in sides {
-                    self.schedule.failed(ReplicaPair { shard, peer }, now_ms, &self.limits);
-                }
-                return;
-            }
+            Some(_) | None => (RoundStart::default(), vec![None; sides.len()]),
         };
         for ((shard, own), theirs) in sides.into_iter().zip(theirs) {
             let pair = ReplicaPair { shard, peer };
             let Some(mut theirs) = theirs else {
-                self.schedule.failed(pair, now_ms, &self.limits);
+                self.schedule.failed(pair, now_ms);
                 continue;
             };
             if !own.is_complete {
@@ -466,18 +457,16 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let held = self.shards.get(&start.pair.shard);
         let peer = start.pair.peer;
         let is_awaited = self.awaits(start.pair);
-        let urgency = urgency(held);
         if start.theirs.fetches_from(&start.own) && !is_awaited && !self.full.contains_key(&peer) {
-            self.schedule.left_to_peer(start.pair, now_ms, &self.limits);
-        } else if self.schedule.found_different(start.pair, now_ms, &self.limits) {
+            self.schedule.left_to_peer(start.pair, now_ms);
+        } else if self.schedule.found_different(start.pair, now_ms) {
             if is_on(Mutation::ClockRaisedBeforeTheRound) {
                 // A read error is retried by the next comparison.
                 let _ = self.compared(&start.outcome(), replica, effects);
             }
-            self.rounds.wait(urgency, start);
+            self.rounds.wait(urgency(self.shards.get(&start.pair.shard)), start);
         }
     }
 
@@ -489,17 +478,13 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let pair = ReplicaPair { shard: outcome.shard, peer: outcome.peer };
-        match self.compared(outcome, replica, effects) {
-            Ok(is_awaited) => {
-                self.progress.comparisons += 1;
-                let sides = outcome.own.quiet().zip(outcome.theirs.quiet());
-                self.schedule.found_equal(pair, sides, now_ms, &self.limits);
-                if is_awaited {
-                    self.schedule.failed(pair, now_ms, &self.limits);
-                }
-            }
-            Err(_) => self.schedule.failed(pair, now_ms, &self.limits),
+        let is_awaited = self.compared(outcome, replica, effects);
+        if is_awaited.is_ok() {
+            self.progress.comparisons += 1;
+            self.schedule.found_equal(outcome, now_ms);
+        }
+        if is_awaited.unwrap_or(true) {
+            self.schedule.failed(outcome.pair, now_ms);
         }
     }
 
@@ -513,40 +498,38 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) -> AntiEntropyResponse {
-        let RoundStart { boot, moment } = self.began();
+        let moment = self.moment;
         let mut sides = Vec::with_capacity(theirs.len());
         let mut proposal_bytes = 0;
         for (shard, theirs) in theirs {
-            let is_peer = self.shards.get(&shard).is_some_and(|held| held.peers.contains(&from));
-            let is_told = is_peer && theirs.wants_clock;
-            let clock =
-                is_told.then(|| replica.states(shard, &[], 0).ok()).flatten().map(|found| found.clock);
-            let own = self.side(shard, replica).ok().flatten().filter(|_| is_peer);
+            let clock = clock_for(&theirs, shard, replica);
+            let Some(own) = self.side_for(from, shard, replica) else {
+                sides.push(None);
+                continue;
+            };
             // The peer asks again for the registers whose proposals do not fit.
             let fits = |register: &Register| {
                 register.open.is_none() || proposal_bytes < self.limits.answers.states_bytes
             };
-            let register = (is_peer && theirs.wants_register).then(|| replica.register(shard)).filter(fits);
+            let register = theirs.wants_register.then(|| replica.register(shard)).filter(fits);
             proposal_bytes += register.as_ref().map_or(0, Register::bytes);
             let with_outcomes = |register| Some((Box::new(register), replica.newest_outcome_ms(shard).ok()?));
             let (register, newest_ms) = register.and_then(with_outcomes).unzip();
             let outcomes_upto_ms = newest_ms.flatten().filter(|_| !is_on(Mutation::OutcomesNotCopied));
-            sides.push(own.clone().map(|own| ComparisonSide { clock, register, outcomes_upto_ms, ..own }));
-            let Some(own) = own else { continue };
+            sides.push(Some(ComparisonSide { clock, register, outcomes_upto_ms, ..own.clone() }));
             let pair = ReplicaPair { shard, peer: from };
             if own.digest == theirs.digest {
                 // Both hold the same live dots, so each has every dot that the other has committed.
-                let outcome =
-                    FinishedComparison { shard, peer: from, own, theirs, began: moment, is_answer: false };
+                let outcome = FinishedComparison { pair, own, theirs, began: moment, is_answer: false };
                 self.record_equal(now_ms, &outcome, replica, effects);
             } else if own.is_complete && own.fetches_from(&theirs) {
                 self.schedule.left_to_this_node(pair);
             } else if own.is_complete && !self.full.contains_key(&from) {
-                self.schedule.left_to_peer(pair, now_ms, &self.limits);
+                self.schedule.left_to_peer(pair, now_ms);
             }
         }
         sides.extend(expected.into_iter().flat_map(|expected| self.unless_expected(expected, from, replica)));
-        AntiEntropyResponse::Compared(RoundStart { boot, moment }, sides)
+        AntiEntropyResponse::Compared(RoundStart { boot: self.boot, moment }, sides)
     }
 
     /// This node's sides of the expected shards; none if they are as `from` expects them.
@@ -557,8 +540,7 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
     ) -> Vec<Option<ComparisonSide>> {
         let shards = ShardIndex::all().filter(|shard| expected.shards.contains(*shard));
-        let side = |shard| self.side(shard, replica).ok().flatten().filter(|_| self.serves(shard, from));
-        let sides: Vec<_> = shards.map(|shard| (shard, side(shard))).collect();
+        let sides: Vec<_> = shards.map(|shard| (shard, self.side_for(from, shard, replica))).collect();
         let quiet = sides.iter().filter_map(|(shard, side)| Some((*shard, side.as_ref()?.quiet()?)));
         if ExpectedSides::of(quiet) == *expected {
             return Vec::new();
@@ -585,10 +567,8 @@ impl AntiEntropyCore {
 
     /// Aborts rounds that timed out, and those of shards that this node or the peer no longer holds.
     fn abort_stale_rounds(&mut self, now_ms: u64) {
-        let is_held = |pair: &ReplicaPair| {
-            let shard = self.shards.get(&pair.shard);
-            shard.is_some_and(|held| held.catch_up.is_served() && held.peers.contains(&pair.peer))
-        };
+        let is_held =
+            |pair: &ReplicaPair| self.shards.get(&pair.shard).is_some_and(|held| held.serves(pair.peer));
         let is_stale =
             |(pair, running): &(&ReplicaPair, &RunningRound)| running.deadline_ms <= now_ms || !is_held(pair);
         let stale: Vec<ReplicaPair> =
@@ -607,7 +587,7 @@ impl AntiEntropyCore {
             let ReplicaPair { shard, peer } = pair;
             self.progress.last_failure = Some(RoundFailure { shard, peer, at_ms: now_ms });
         }
-        self.schedule.failed(pair, now_ms, &self.limits);
+        self.schedule.failed(pair, now_ms);
     }
 
     /// False while `node` is backed off because its disk was full.
@@ -623,8 +603,7 @@ impl AntiEntropyCore {
     /// `node` stored states. If its disk was full before, the shards that it missed are compared now.
     fn disk_has_space(&mut self, node: NodeId) {
         if self.full.remove(&node).is_some() {
-            let me = self.me;
-            self.schedule.compare_now_with(|peer| node == me || peer == node);
+            self.schedule.compare_now(|pair| node == self.me || pair.peer == node);
         }
     }
 
@@ -654,7 +633,7 @@ impl AntiEntropyCore {
                     round.begin_with_one();
                 }
             }
-            let first = round.begin();
+            let first = RoundOutput::Ask(round.opening_request());
             let waiting = RoundWait::Pause { until_ms: u64::MAX };
             let deadline_ms = self.deadline_ms(now_ms);
             let pages = BTreeSet::new();
@@ -745,18 +724,11 @@ impl AntiEntropyCore {
             return;
         }
         match outcome {
-            MergeOutcome::Stored if is_page => {
-                self.disk_has_space(self.me);
-                self.ask_after_pages(now_ms, pair, effects);
-            }
-            MergeOutcome::Stored => {
-                self.disk_has_space(self.me);
-                self.step_round(now_ms, pair, RoundInput::Merged, replica, effects);
-            }
+            MergeOutcome::Stored if is_page => self.ask_after_pages(now_ms, pair, effects),
+            MergeOutcome::Stored => self.step_round(now_ms, pair, RoundInput::Merged, replica, effects),
             MergeOutcome::DiskFull => {
-                self.disk_is_full(now_ms, self.me);
                 self.rounds.running.remove(&pair);
-                self.schedule.failed(pair, now_ms, &self.limits);
+                self.schedule.failed(pair, now_ms);
             }
             MergeOutcome::Failed => self.abort(now_ms, pair),
         }
@@ -867,9 +839,9 @@ impl AntiEntropyCore {
         if round.is_one_sided() && !is_on(Mutation::FullReplicaTakenForEqual) {
             // This replica has everything that the peer has. The reverse is not true, so the peer gets no `Finish`.
             return match self.compared(&start.outcome(), replica, effects) {
-                Ok(false) => self.schedule.peer_disk_is_full(pair, now_ms, &self.limits),
+                Ok(false) => self.schedule.postpone(pair, now_ms.saturating_add(self.limits.full_pause_ms)),
                 // Retry soon: this replica still needs a comparison that counts.
-                Ok(true) | Err(_) => self.schedule.failed(pair, now_ms, &self.limits),
+                Ok(true) | Err(_) => self.schedule.failed(pair, now_ms),
             };
         }
         self.record_equal(now_ms, &start.outcome(), replica, effects);
@@ -910,11 +882,14 @@ impl AntiEntropyCore {
                 }
             }
             AntiEntropyRequest::Finish { shard, began, asker, asked } => {
-                let own = asked;
-                let theirs = asker;
-                let began_at = began.moment;
-                let outcome =
-                    FinishedComparison { shard, peer: from, own, theirs, began: began_at, is_answer: false };
+                let pair = ReplicaPair { shard, peer: from };
+                let outcome = FinishedComparison {
+                    pair,
+                    own: asked,
+                    theirs: asker,
+                    began: began.moment,
+                    is_answer: false,
+                };
                 self.finished(now_ms, began, &outcome, replica, effects)
             }
             AntiEntropyRequest::Segments(shard)
@@ -941,14 +916,14 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let Some((request, shard)) = self.pushes.remove(&merge) else {
-            return self.round_merged(now_ms, merge, outcome, replica, effects);
-        };
         match outcome {
             MergeOutcome::Stored => self.disk_has_space(self.me),
             MergeOutcome::DiskFull => self.disk_is_full(now_ms, self.me),
             MergeOutcome::Failed => {}
         }
+        let Some((request, shard)) = self.pushes.remove(&merge) else {
+            return self.round_merged(now_ms, merge, outcome, replica, effects);
+        };
         let answer = match (outcome, replica.summary(shard)) {
             (MergeOutcome::Stored, Ok(summary)) => AntiEntropyResponse::Pushed(summary.writer),
             (MergeOutcome::DiskFull, Ok(summary)) => AntiEntropyResponse::DiskFull(summary.writer),
@@ -967,12 +942,9 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) -> AntiEntropyResponse {
-        let FinishedComparison { shard, peer, own, .. } = outcome;
-        let shard = *shard;
-        let peer = *peer;
-        let is_mine = |summary: &ShardSummary| summary.writer == own.writer;
-        let is_same = began.boot == self.boot && replica.summary(shard).is_ok_and(|now| is_mine(&now));
-        if !is_same || !self.serves(shard, peer) {
+        let ReplicaPair { shard, peer } = outcome.pair;
+        let has_same_writer = replica.summary(shard).is_ok_and(|now| now.writer == outcome.own.writer);
+        if began.boot != self.boot || !has_same_writer || !self.serves(shard, peer) {
             return AntiEntropyResponse::Declined;
         }
         self.record_equal(now_ms, outcome, replica, effects);
@@ -981,8 +953,17 @@ impl AntiEntropyCore {
 
     /// Whether this node serves `shard` and `from` is one of its replicas.
     fn serves(&self, shard: ShardIndex, from: NodeId) -> bool {
-        let shard = self.shards.get(&shard);
-        shard.is_some_and(|held| held.catch_up.is_served() && held.peers.contains(&from))
+        self.shards.get(&shard).is_some_and(|held| held.serves(from))
+    }
+}
+
+/// This replica's clock, if the initiator of a comparison needs it.
+fn clock_for(asker: &ComparisonSide, shard: ShardIndex, replica: &dyn LocalReplica) -> Option<Context> {
+    let read = || Some(replica.states(shard, &[], 0).ok()?.clock);
+    match &asker.clock_digest {
+        _ if !asker.is_complete => read(),
+        Some(digest) => read().filter(|clock| ClockDigest::of(clock, digest.reached.clone()) != *digest),
+        None => None,
     }
 }
 

@@ -43,8 +43,8 @@ pub use catch_up::{ShardTask, ShardView};
 pub use event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome};
 pub use limits::{AntiEntropyLimits, Rate};
 pub use message::{
-    AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage, ExpectedSides, ListedRows,
-    MalformedAntiEntropyMessage, RoundStart, SpanListing,
+    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage, ExpectedSides,
+    ListedRows, MalformedAntiEntropyMessage, RoundStart, SpanListing,
 };
 pub use progress::{AntiEntropyProgress, FillProgress, PeerProgress, RoundFailure};
 pub use replica::{FetchedStates, LocalReplica, ShardSummary, Span};

@@ -11,6 +11,7 @@
 //! The order of the variants is the wire format: only append. Decoding checks all bounds, so later code need not.
 
 use super::replica::Span;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -25,7 +26,7 @@ use troupe_shard::{ItemState, Moment, Register, States};
 use troupe_store::outcomes::OutcomeSpan;
 
 /// One replica's summary of a shard at the start of a comparison.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ComparisonSide {
     /// Its current writer id. If the id changes, the replica may have lost data.
     pub writer: WriterId,
@@ -39,9 +40,9 @@ pub struct ComparisonSide {
     pub learned: Moment,
     /// Writer ids with values in flight, here or elsewhere, that `digest` does not include.
     pub under_way: BTreeSet<WriterId>,
-    /// Whether it wants the peer's clock, which covers collected tombstones and the writer ids of unreachable replicas.
-    pub wants_clock: bool,
-    /// Its clock, read before `digest`, if the peer requested it.
+    /// Asks for the peer's clock, if that has another digest. It may cover more of an unreachable replica's dots.
+    pub clock_digest: Option<ClockDigest>,
+    /// Its clock, read before `digest`, if the peer has asked for it or is incomplete.
     pub clock: Option<Context>,
     /// The conditional writes up to this time were finished before `digest` was read.
     pub finished: u64,
@@ -65,17 +66,34 @@ impl ComparisonSide {
         other.is_complete && (!self.is_complete || (self.is_returning && !other.is_returning))
     }
 
-    /// `None` unless the replica is complete, has no values in flight, and wants nothing.
+    /// `None` unless the replica is complete, has no values in flight, and is not catching up.
     pub(crate) fn quiet(&self) -> Option<QuietSide> {
         let ComparisonSide { writer, committed, digest, finished, .. } = *self;
-        let has_wishes = self.wants_clock || self.wants_register;
-        (self.is_complete && self.under_way.is_empty() && !has_wishes).then_some(QuietSide {
-            writer,
-            committed,
-            digest,
-            finished,
-        })
+        let is_quiet = self.is_complete && self.under_way.is_empty() && !self.wants_register;
+        is_quiet.then_some(QuietSide { writer, committed, digest, finished })
     }
+}
+
+/// A digest of the entries of a shard clock that a replica cannot raise by itself.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClockDigest {
+    /// The writer ids of the replicas that it reaches, its own included. They are left out, as the register's is.
+    pub reached: BTreeSet<WriterId>,
+    pub hash: [u8; 8],
+}
+
+impl ClockDigest {
+    pub(crate) fn of(clock: &Context, reached: BTreeSet<WriterId>) -> ClockDigest {
+        let others =
+            clock.dots().filter(|dot| dot.writer != WriterId::REGISTER && !reached.contains(&dot.writer));
+        ClockDigest { hash: hash_of(others.flat_map(|dot| [dot.writer.0, dot.time])), reached }
+    }
+}
+
+/// The first bytes of SHA-256 over the words, big-endian.
+fn hash_of<const BYTES: usize>(words: impl Iterator<Item = u64>) -> [u8; BYTES] {
+    let hash = Sha256::digest(words.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());
+    std::array::from_fn(|at| hash[at])
 }
 
 /// All that a comparison of equal replicas learns from the side of a quiet one.
@@ -91,26 +109,7 @@ impl QuietSide {
     /// The side that it stands for. No round can begin with it.
     pub(crate) fn side(self) -> ComparisonSide {
         let QuietSide { writer, committed, digest, finished } = self;
-        ComparisonSide {
-            writer,
-            committed,
-            is_complete: true,
-            digest,
-            learned: Moment::default(),
-            under_way: BTreeSet::new(),
-            wants_clock: false,
-            clock: None,
-            finished,
-            wants_register: false,
-            register: None,
-            items: 0,
-            outcomes_upto_ms: None,
-            is_returning: false,
-        }
-    }
-
-    pub(crate) fn is_equal_to(self, other: QuietSide) -> bool {
-        self.digest == other.digest
+        ComparisonSide { writer, committed, digest, finished, is_complete: true, ..ComparisonSide::default() }
     }
 }
 
@@ -119,7 +118,7 @@ impl QuietSide {
 pub struct ExpectedSides {
     /// The shards.
     pub shards: ShardSet,
-    /// The first bytes of SHA-256 over the sides, ascending by shard: writer id, committed, digest and finished, big-endian.
+    /// A hash of the sides, ascending by shard: writer id, committed, digest and finished.
     pub hash: [u8; 16],
 }
 
@@ -127,18 +126,15 @@ impl ExpectedSides {
     /// `sides` ascend by shard.
     pub(crate) fn of(sides: impl IntoIterator<Item = (ShardIndex, QuietSide)>) -> ExpectedSides {
         let mut shards = ShardSet::default();
-        let mut hasher = Sha256::new();
-        for (shard, QuietSide { writer, committed, digest, finished }) in sides {
-            shards.insert(shard);
-            hasher.update([writer.0, committed, digest, finished].map(u64::to_be_bytes).as_flattened());
-        }
-        let hash = hasher.finalize();
-        ExpectedSides { shards, hash: std::array::from_fn(|at| hash[at]) }
+        let sides = sides.into_iter().inspect(|(shard, _)| _ = shards.insert(*shard));
+        let hash =
+            hash_of(sides.flat_map(|(_, side)| [side.writer.0, side.committed, side.digest, side.finished]));
+        ExpectedSides { shards, hash }
     }
 }
 
 /// The start of a round in the responder's logical time. Returned in [`AntiEntropyRequest::Finish`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct RoundStart {
     /// The run of the responder's process.
     pub boot: u64,
@@ -235,7 +231,7 @@ pub enum ListedRows {
 }
 
 impl ListedRows {
-    fn keys(&self) -> &[(ItemKey, u64)] {
+    pub(crate) fn keys(&self) -> &[(ItemKey, u64)] {
         match self {
             ListedRows::Items(rows) | ListedRows::Runs(rows) => rows,
         }
@@ -247,6 +243,16 @@ impl ListedRows {
 #[error("the message is malformed or exceeds its bounds")]
 pub struct MalformedAntiEntropyMessage;
 
+fn decode<T: DeserializeOwned>(
+    body: &[u8],
+    is_within_bounds: fn(&T) -> bool,
+) -> Result<T, MalformedAntiEntropyMessage> {
+    match postcard::take_from_bytes(body) {
+        Ok((message, [])) if is_within_bounds(&message) => Ok(message),
+        Ok(_) | Err(_) => Err(MalformedAntiEntropyMessage),
+    }
+}
+
 impl AntiEntropyRequest {
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
@@ -254,13 +260,7 @@ impl AntiEntropyRequest {
 
     /// Reads what [`AntiEntropyRequest::encode`] wrote.
     pub fn decode(body: &[u8]) -> Result<AntiEntropyRequest, MalformedAntiEntropyMessage> {
-        let (question, rest) =
-            postcard::take_from_bytes::<AntiEntropyRequest>(body).map_err(|_| MalformedAntiEntropyMessage)?;
-        if rest.is_empty() && question.is_within_bounds() {
-            Ok(question)
-        } else {
-            Err(MalformedAntiEntropyMessage)
-        }
+        decode(body, Self::is_within_bounds)
     }
 
     /// The shard that the request is about; `None` if it covers several.
@@ -280,38 +280,32 @@ impl AntiEntropyRequest {
 
     fn is_within_bounds(&self) -> bool {
         let is_shard = |shard: ShardIndex| shard.index() < SHARD_COUNT;
-        let is_here = |shard: ShardIndex, keys: &[ItemKey]| {
-            is_shard(shard)
-                && (1..=ANTI_ENTROPY_KEYS_MAX).contains(&keys.len())
-                && keys.iter().all(|key| key.partition.shard() == shard)
-        };
+        if !self.shard().is_none_or(is_shard) {
+            return false;
+        }
         match self {
             AntiEntropyRequest::Compare(sides, expected) => {
                 let count = sides.len() + expected.as_ref().map_or(0, |expected| expected.shards.len());
                 count <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
             }
-            AntiEntropyRequest::Segments(shard) | AntiEntropyRequest::Finish { shard, .. } => {
-                is_shard(*shard)
-            }
-            AntiEntropyRequest::Outcomes(shard, span) => {
-                is_shard(*shard) && span.after.is_none_or(|after| after.time_ms <= span.upto_ms)
+            AntiEntropyRequest::Segments(_) | AntiEntropyRequest::Finish { .. } => true,
+            AntiEntropyRequest::Outcomes(_, span) => {
+                span.after.is_none_or(|after| after.time_ms <= span.upto_ms)
             }
             AntiEntropyRequest::List(shard, spans) => {
-                is_shard(*shard)
-                    && (1..=ANTI_ENTROPY_SPANS_MAX).contains(&spans.len())
+                (1..=ANTI_ENTROPY_SPANS_MAX).contains(&spans.len())
                     && spans.iter().all(|span| span.is_well_formed(*shard))
             }
             AntiEntropyRequest::Copy(shard, spans) => {
-                is_shard(*shard)
-                    && spans.is_sorted_by(|a, b| a.segment < b.segment)
+                spans.is_sorted_by(|a, b| a.segment < b.segment)
                     && spans.iter().all(|span| span.is_well_formed(*shard))
             }
             AntiEntropyRequest::Digests(shard, keys) | AntiEntropyRequest::Fetch(shard, keys) => {
-                is_here(*shard, keys)
+                (1..=ANTI_ENTROPY_KEYS_MAX).contains(&keys.len())
+                    && keys.iter().all(|key| key.partition.shard() == *shard)
             }
             AntiEntropyRequest::Push(shard, states) => {
-                is_shard(*shard)
-                    && states.items.len() <= ANTI_ENTROPY_KEYS_MAX
+                states.items.len() <= ANTI_ENTROPY_KEYS_MAX
                     && states.items.iter().all(|state| state.partition.shard() == *shard)
             }
         }
@@ -325,13 +319,7 @@ impl AntiEntropyResponse {
 
     /// Reads what [`AntiEntropyResponse::encode`] wrote.
     pub fn decode(body: &[u8]) -> Result<AntiEntropyResponse, MalformedAntiEntropyMessage> {
-        let (answer, rest) = postcard::take_from_bytes::<AntiEntropyResponse>(body)
-            .map_err(|_| MalformedAntiEntropyMessage)?;
-        if rest.is_empty() && answer.is_within_bounds() {
-            Ok(answer)
-        } else {
-            Err(MalformedAntiEntropyMessage)
-        }
+        decode(body, Self::is_within_bounds)
     }
 
     /// The responder's writer id in the shard, if the response includes it.

@@ -8,7 +8,6 @@
 //! more memory than an idle one.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_shard::{RoundEnd, Transition};
 
@@ -48,12 +47,9 @@ struct InFlightUpdate {
 impl ShardNotifier {
     /// Queues the result of a round whose merges are durable.
     pub(super) fn round_ended(&mut self, shard: ShardIndex, end: RoundEnd) -> Option<NotifierAction> {
-        self.enqueue(shard, |next| match next.ends.entry(end.side.peer) {
-            Entry::Vacant(entry) => _ = entry.insert(end),
-            Entry::Occupied(mut earlier) => {
-                let merged = merged(earlier.get(), end);
-                earlier.insert(merged);
-            }
+        self.enqueue(shard, |next| {
+            let earlier = next.ends.remove(&end.side.peer);
+            next.ends.insert(end.side.peer, earlier.into_iter().fold(end, merged));
         })
     }
 
@@ -91,17 +87,10 @@ impl ShardNotifier {
         shard: ShardIndex,
         update: impl FnOnce(&mut PendingUpdates),
     ) -> Option<NotifierAction> {
-        match self.shards.entry(shard) {
-            Entry::Occupied(mut in_flight) => {
-                update(&mut in_flight.get_mut().next);
-                None
-            }
-            Entry::Vacant(entry) => {
-                let in_flight = entry.insert(InFlightUpdate::default());
-                update(&mut in_flight.next);
-                Some(in_flight.take_batch())
-            }
-        }
+        let is_idle = !self.shards.contains_key(&shard);
+        let in_flight = self.shards.entry(shard).or_default();
+        update(&mut in_flight.next);
+        is_idle.then(|| in_flight.take_batch())
     }
 }
 
@@ -113,13 +102,13 @@ impl InFlightUpdate {
 
 /// Combines two rounds with the same peer. The clocks and the registers are joined. A round that this node initiated is preferred,
 /// because only it can close writer ids.
-fn merged(earlier: &RoundEnd, later: RoundEnd) -> RoundEnd {
+fn merged(later: RoundEnd, earlier: RoundEnd) -> RoundEnd {
     let mut clock = later.clock.clone();
     clock.join(&earlier.clock);
     let mut register = later.register.clone();
     register.join(&earlier.register);
     let others = later.others.clone();
-    let preferred = if earlier.is_answer && !later.is_answer { earlier.clone() } else { later };
+    let preferred = if earlier.is_answer && !later.is_answer { earlier } else { later };
     RoundEnd { clock, register, others, ..preferred }
 }
 

@@ -12,14 +12,20 @@ const FRONT: u64 = 0;
 
 /// A finished comparison: all its merges are durable on the side that records it.
 pub(super) struct FinishedComparison {
-    pub(super) shard: ShardIndex,
-    pub(super) peer: NodeId,
+    pub(super) pair: ReplicaPair,
     pub(super) own: ComparisonSide,
     pub(super) theirs: ComparisonSide,
     /// When it began, in this node's logical time.
     pub(super) began: u64,
     /// Whether this node initiated it.
     pub(super) is_answer: bool,
+}
+
+impl FinishedComparison {
+    /// This node's side and the peer's, if both were quiet and equal from the start.
+    pub(super) fn quiet_sides(&self) -> Option<(QuietSide, QuietSide)> {
+        self.own.quiet().zip(self.theirs.quiet()).filter(|_| self.own.digest == self.theirs.digest)
+    }
 }
 
 /// The two sides at the start of a comparison.
@@ -37,14 +43,7 @@ impl ComparisonStart {
     /// What this side records when the round has finished.
     pub(super) fn outcome(&self) -> FinishedComparison {
         let ComparisonStart { pair, own, theirs, own_moment, .. } = self.clone();
-        FinishedComparison {
-            shard: pair.shard,
-            peer: pair.peer,
-            own,
-            theirs,
-            began: own_moment,
-            is_answer: true,
-        }
+        FinishedComparison { pair, own, theirs, began: own_moment, is_answer: true }
     }
 
     /// The request that reports the end of the round to the peer.

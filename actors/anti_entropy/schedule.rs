@@ -1,10 +1,12 @@
 //! Schedules the comparisons of each shard with each of its other replicas.
 
 use super::limits::AntiEntropyLimits;
-use super::message::QuietSide;
+use super::message::{ComparisonSide, QuietSide};
 use super::progress::PeerProgress;
+use super::round_queue::FinishedComparison;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::ids::{NodeId, ShardIndex, WriterId};
+use troupe_shard::Moment;
 
 /// How urgent a comparison is, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -38,6 +40,11 @@ struct PairState {
     is_in_step: bool,
     /// This node's side and the peer's at the last comparison, if that found them quiet and equal.
     quiet_sides: Option<(QuietSide, QuietSide)>,
+    /// The moment of the shard clock when the last comparison began, if this node initiated it.
+    asked_at: Option<Moment>,
+    peer_writer: Option<WriterId>,
+    /// What this replica had committed when it last compared clocks with the peer.
+    clocks_compared_at: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +57,7 @@ struct PeerAvailability {
 /// When each pair is due, and which peers are available.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
+    limits: AntiEntropyLimits,
     peers: BTreeMap<NodeId, PeerAvailability>,
     comparisons: BTreeMap<ReplicaPair, PairState>,
     /// No comparison is due before this time, so that an idle node does not search them at every tick.
@@ -57,15 +65,18 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Records a link change. When a link comes up, all comparisons with the peer become due.
+    pub(super) fn new(limits: AntiEntropyLimits) -> Schedule {
+        Schedule { limits, ..Schedule::default() }
+    }
+
+    /// Records a link change. When a link comes up, the comparisons with the peer become due.
     pub(super) fn link(&mut self, peer: NodeId, is_up: bool) {
         self.peers.entry(peer).or_default().is_up = is_up;
-        for (_, comparison) in self.changing().iter_mut().filter(|(pair, _)| pair.peer == peer) {
+        for (_, comparison) in self.comparisons.iter_mut().filter(|(pair, _)| pair.peer == peer) {
             comparison.is_in_step = false;
-            if is_up {
-                comparison.due_ms = 0;
-            }
+            comparison.clocks_compared_at = None;
         }
+        self.compare_now(|pair| is_up && pair.peer == peer);
     }
 
     /// Whether the pair has been equal since its link last changed.
@@ -73,28 +84,47 @@ impl Schedule {
         self.comparisons.get(&pair).is_some_and(|comparison| comparison.is_in_step)
     }
 
-    /// The side that the peer had at the last comparison, if the two were equal then and this node's side is still `own`.
-    pub(super) fn expected(&self, pair: ReplicaPair, own: QuietSide) -> Option<QuietSide> {
+    /// The side that the peer had at the last comparison, if the two were equal then, this node's side is still `own`, and
+    /// it asks for nothing.
+    pub(super) fn expected(&self, pair: ReplicaPair, own: &ComparisonSide) -> Option<QuietSide> {
         let comparison = self.comparisons.get(&pair)?;
         let (before, theirs) = comparison.quiet_sides?;
         debug_assert!(!comparison.is_suspect, "a round begins only with sides that were sent");
-        (before == own).then_some(theirs)
+        (own.quiet() == Some(before) && own.clock_digest.is_none()).then_some(theirs)
     }
 
-    /// Whether any of these peers is unreachable.
-    pub(super) fn is_any_unreachable(&self, peers: &BTreeSet<NodeId>) -> bool {
-        !peers.iter().all(|peer| self.peers.get(peer).is_some_and(|peer| peer.is_up))
+    /// Whether `outcome` tells the shard nothing that the last comparison of the pair has not.
+    pub(super) fn is_repeated(&self, outcome: &FinishedComparison) -> bool {
+        self.comparisons.get(&outcome.pair).is_some_and(|last| {
+            let has_same_sides = last.quiet_sides.is_some() && last.quiet_sides == outcome.quiet_sides();
+            has_same_sides && last.asked_at == Some(outcome.own.learned) && outcome.theirs.clock.is_none()
+        })
     }
 
-    /// Makes all comparisons of the selected shards due.
-    pub(super) fn compare_now(&mut self, of: impl Fn(ShardIndex) -> bool) {
-        let due = self.changing().iter_mut().filter(|(pair, _)| of(pair.shard));
-        due.for_each(|(_, comparison)| comparison.due_ms = 0);
+    /// The writer ids of `own` and of the reachable `peers`, if the pair has to compare clocks: one of the peers is
+    /// unreachable, and this replica has committed something since the last time. Only a commit can store a context that
+    /// the clock does not cover.
+    pub(super) fn reached_writers(
+        &self,
+        pair: ReplicaPair,
+        peers: &BTreeSet<NodeId>,
+        own: &ComparisonSide,
+    ) -> Option<BTreeSet<WriterId>> {
+        let is_current = self.comparisons.get(&pair)?.clocks_compared_at == Some(own.committed);
+        if is_current || peers.iter().all(|peer| self.is_up(*peer)) {
+            return None;
+        }
+        let writer = |&peer: &NodeId| self.comparisons.get(&ReplicaPair { peer, ..pair })?.peer_writer;
+        Some(peers.iter().filter(|peer| self.is_up(**peer)).filter_map(writer).chain([own.writer]).collect())
     }
 
-    /// Makes all comparisons with the selected peers due.
-    pub(super) fn compare_now_with(&mut self, of: impl Fn(NodeId) -> bool) {
-        let due = self.changing().iter_mut().filter(|(pair, _)| of(pair.peer));
+    fn is_up(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.is_up)
+    }
+
+    /// Makes the selected comparisons due.
+    pub(super) fn compare_now(&mut self, of: impl Fn(&ReplicaPair) -> bool) {
+        let due = self.changing().iter_mut().filter(|(pair, _)| of(pair));
         due.for_each(|(_, comparison)| comparison.due_ms = 0);
     }
 
@@ -102,7 +132,7 @@ impl Schedule {
     pub(super) fn set_pairs(&mut self, pairs: BTreeSet<ReplicaPair>) {
         self.changing().retain(|pair, _| pairs.contains(pair));
         for pair in pairs {
-            self.comparisons.entry(pair).or_default();
+            self.comparisons.entry(pair).or_default().asked_at = None;
         }
     }
 
@@ -111,7 +141,6 @@ impl Schedule {
     pub(super) fn due(
         &mut self,
         now_ms: u64,
-        limits: &AntiEntropyLimits,
         urgency: impl Fn(ShardIndex) -> Urgency,
     ) -> Vec<(NodeId, Vec<ShardIndex>)> {
         let mut due: BTreeMap<NodeId, Vec<(Urgency, Option<u64>, ShardIndex)>> = BTreeMap::new();
@@ -120,14 +149,14 @@ impl Schedule {
         }
         self.quiet_until_ms = u64::MAX;
         for (pair, comparison) in self.comparisons.iter().filter(|(_, comparison)| !comparison.is_in_round) {
+            let Some(peer) = self.peers.get(&pair.peer).filter(|peer| peer.is_up) else { continue };
             self.quiet_until_ms = self.quiet_until_ms.min(comparison.due_ms);
-            let is_free = |peer: &PeerAvailability| peer.is_up && !peer.is_asked;
-            if comparison.due_ms <= now_ms && self.peers.get(&pair.peer).is_some_and(is_free) {
+            if comparison.due_ms <= now_ms && !peer.is_asked {
                 let entry = (urgency(pair.shard), comparison.compared_ms, pair.shard);
                 due.entry(pair.peer).or_default().push(entry);
             }
         }
-        let soon = now_ms.saturating_add(1)..=now_ms.saturating_add(limits.interval_ms / 2);
+        let soon = now_ms.saturating_add(1)..=now_ms.saturating_add(self.limits.interval_ms / 2);
         for (pair, comparison) in &self.comparisons {
             if comparison.quiet_sides.is_some()
                 && soon.contains(&comparison.due_ms)
@@ -153,35 +182,31 @@ impl Schedule {
         self.peers.entry(peer).or_default().is_asked = is_asked;
     }
 
-    /// Records that the pair is equal. `sides` are this node's and the peer's from the start of the comparison, if both were quiet.
-    pub(super) fn found_equal(
-        &mut self,
-        pair: ReplicaPair,
-        sides: Option<(QuietSide, QuietSide)>,
-        now_ms: u64,
-        limits: &AntiEntropyLimits,
-    ) {
-        if let Some(comparison) = self.changing().get_mut(&pair) {
+    /// Records that the pair is equal.
+    pub(super) fn found_equal(&mut self, outcome: &FinishedComparison, now_ms: u64) {
+        let FinishedComparison { pair, own, theirs, is_answer, .. } = outcome;
+        let due_ms = now_ms.saturating_add(self.limits.interval_ms);
+        if let Some(comparison) = self.changing().get_mut(pair) {
+            let clocks_compared_at = own.clock_digest.as_ref().map(|_| own.committed);
             *comparison = PairState {
-                due_ms: now_ms.saturating_add(limits.interval_ms),
+                due_ms,
                 compared_ms: Some(now_ms),
                 is_in_step: true,
-                quiet_sides: sides.filter(|(own, theirs)| own.is_equal_to(*theirs)),
+                quiet_sides: outcome.quiet_sides(),
+                asked_at: is_answer.then_some(own.learned),
+                peer_writer: Some(theirs.writer),
+                clocks_compared_at: clocks_compared_at.or(comparison.clocks_compared_at),
                 ..PairState::default()
             };
         }
     }
 
     /// Records that the pair differs. Returns `true` if it also differed last time, so that a round must begin.
-    pub(super) fn found_different(
-        &mut self,
-        pair: ReplicaPair,
-        now_ms: u64,
-        limits: &AntiEntropyLimits,
-    ) -> bool {
+    pub(super) fn found_different(&mut self, pair: ReplicaPair, now_ms: u64) -> bool {
+        let due_ms = now_ms.saturating_add(self.limits.recheck_ms);
         let Some(comparison) = self.changing().get_mut(&pair) else { return false };
         let differed_before = std::mem::replace(&mut comparison.is_suspect, true);
-        comparison.due_ms = now_ms.saturating_add(limits.recheck_ms);
+        comparison.due_ms = due_ms;
         comparison.is_in_round |= differed_before;
         comparison.quiet_sides = None;
         differed_before
@@ -195,19 +220,14 @@ impl Schedule {
         }
     }
 
-    pub(super) fn failed(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
-        self.postpone(pair, now_ms.saturating_add(limits.retry_ms));
-    }
-
-    /// Postpones a pair whose peer has a full disk.
-    pub(super) fn peer_disk_is_full(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
-        self.postpone(pair, now_ms.saturating_add(limits.full_pause_ms));
+    pub(super) fn failed(&mut self, pair: ReplicaPair, now_ms: u64) {
+        self.postpone(pair, now_ms.saturating_add(self.limits.retry_ms));
     }
 
     /// Postpones a pair that the peer is going to repair.
-    pub(super) fn left_to_peer(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
+    pub(super) fn left_to_peer(&mut self, pair: ReplicaPair, now_ms: u64) {
         if self.comparisons.get(&pair).is_some_and(|comparison| !comparison.is_in_round) {
-            self.postpone(pair, now_ms.saturating_add(limits.interval_ms));
+            self.postpone(pair, now_ms.saturating_add(self.limits.interval_ms));
         }
     }
 
@@ -224,7 +244,7 @@ impl Schedule {
         &mut self.comparisons
     }
 
-    fn postpone(&mut self, pair: ReplicaPair, due_ms: u64) {
+    pub(super) fn postpone(&mut self, pair: ReplicaPair, due_ms: u64) {
         if let Some(comparison) = self.changing().get_mut(&pair) {
             comparison.is_in_round = false;
             comparison.due_ms = due_ms;
@@ -243,9 +263,7 @@ impl Schedule {
             let is_fresh = comparison.compared_ms.is_some() && comparison.due_ms > now_ms;
             peer.equal += usize::from(is_fresh && !is_differing);
         }
-        for (node, peer) in &mut peers {
-            peer.is_up = self.peers.get(node).is_some_and(|peer| peer.is_up);
-        }
+        peers.iter_mut().for_each(|(node, peer)| peer.is_up = self.is_up(*node));
         peers
     }
 

@@ -70,9 +70,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         // the values of a writer id that ended meanwhile.
         let mut under_way = self.shards.under_way(shard);
         // The digest is that of the rows which were written, whether or not the disk still has them.
-        let view = self.shards.view_of(shard, SegmentSet::NONE)?;
-        let writer = view.writer;
-        let committed = view.committed;
+        let View { writer, committed, .. } = self.shards.view_of(shard, SegmentSet::NONE)?;
         // Read last: a commit updates the digests before the shard learns of it.
         let digest = self.reported_digest(shard, self.shards.store().digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);

@@ -38,7 +38,7 @@ impl fmt::Display for ShardIndex {
 
 /// Identifies the writer that mints the dots of one shard on one node in one epoch. Random, and never reused after a
 /// possible data loss.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct WriterId(pub u64);
 
 impl WriterId {

@@ -111,8 +111,11 @@ pub const OPEN_WRITERS_MAX: usize = 1024;
 /// message is refused.
 pub const CLOCK_WRITERS_MAX: usize = 1 << 20;
 
-/// Consecutive merges of a shard that list the writer ids which only one of two replicas has closed. The next merge assumes
-/// that both have closed them, and takes a second round trip if that is wrong.
+/// The newest open writer ids that a merge always names: one for each replica, and the register's. A digest stands for the others.
+pub const NAMED_WRITERS_MAX: usize = REPLICATION_FACTOR_MAX + 1;
+
+/// Consecutive merges of a shard that name the writer ids whose entries differ between two replicas. The next merge assumes
+/// that the entries have become equal, and takes a second round trip if that is wrong.
 pub const UNSHARED_WRITERS_MERGES_MAX: u32 = 64;
 
 /// Size in bytes from which a merge uses the bulk link, so that it delays no request.
@@ -921,7 +924,7 @@ pub const ANTI_ENTROPY_REMOVED_ROWS: usize = 256;
 /// Milliseconds between two anti-entropy ticks.
 pub const ANTI_ENTROPY_TICK_MS: u64 = 50;
 
-/// The same while nothing is due and the layout is not changing. A new link, layout or operator's request waits this long.
+/// The same while nothing is due and the layout is not changing. A new link or layout waits this long.
 pub const ANTI_ENTROPY_IDLE_TICK_MS: u64 = 500;
 
 /// The same while rounds are running: most rounds take less time than a normal tick.

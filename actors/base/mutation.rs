@@ -166,8 +166,6 @@ mutations! {
     ContextTakenForState,
     /// A tombstone is dropped although the shard clock does not cover its whole context.
     UnknownTombstoneDropped,
-    /// A shard is removed once the newest layout version does not name this node, while an older one still does.
-    ShardDroppedBeforeRetirement,
     /// Recovery skips the newest journal record.
     ReplayStopsOneRecordEarly,
     /// Recovery only syncs the journal, although a sync skips pages whose earlier sync has failed.
@@ -379,7 +377,7 @@ impl Mutation {
         Mutation::UnknownTombstoneDropped,
         Mutation::StateSentStripped,
         Mutation::RecoveringReplicaVotes,
-        Mutation::ShardDroppedBeforeRetirement,
+        Mutation::ShardDroppedBeforeTheVersionRetired,
     ];
 
     /// The mutations that the data loss simulator detects.

@@ -219,7 +219,7 @@ struct MergeSender {
     unshared: Mutex<BTreeMap<(NodeId, ShardIndex), UnsharedWriters>>,
 }
 
-/// The writer ids of a shard that only one of this node and a peer had closed when the peer last listed its own.
+/// The writer ids of a shard whose entries differed when a peer last answered with its clock.
 struct UnsharedWriters {
     writers: BTreeSet<WriterId>,
     merges_left: u32,
@@ -250,7 +250,7 @@ impl MergeSender {
             for (mut merge, answer) in merges.into_iter().zip(answers.unwrap_or_default()) {
                 merge.is_durable = answer == MergeAnswer::Stored;
                 let theirs = match answer {
-                    MergeAnswer::OtherClosedWriters(theirs) => Some(theirs),
+                    MergeAnswer::OtherClock(theirs) => Some(theirs),
                     MergeAnswer::OtherProposal => None,
                     MergeAnswer::Stored | MergeAnswer::Refused(_) => continue,
                 };
@@ -263,11 +263,11 @@ impl MergeSender {
             .enter(|| self.peers.ask(peer, link, Subsystem::Merge, body, deadline, on_outcome));
     }
 
-    /// Sends a merge once more, whole. The peer may have listed `theirs`, the writer ids that it has closed.
-    fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Option<Vec<WriterId>>) {
+    /// Sends a merge once more, whole. The peer may have answered with `theirs`, its clock.
+    fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Option<Context>) {
         let Some((shard, states)) = merge.whole.take() else { return };
         if let Some(theirs) = theirs {
-            let writers = message::unshared(&states.clock, theirs);
+            let writers = message::unshared(&states.clock, &theirs);
             let unshared = UnsharedWriters { writers, merges_left: UNSHARED_WRITERS_MERGES_MAX };
             self.unshared
                 .lock()

@@ -16,9 +16,10 @@
 //!   writer ids (`in_flight.rs`). An ended writer id has no new values, so those run out however busy the shard is. From then
 //!   on each of its values is in some store, and another replica can only get it from one that this replica is compared
 //!   with.
-//! * The dots of conditional writes belong to [`WriterId::REGISTER`], which has no node. Its entry rises to a time once
-//!   this replica has been compared with every other one, each complete and aware that the proposals up to that time
-//!   are finished. A finished proposal is stored at a majority, so one of those rounds has brought it.
+//! * The dots of conditional writes belong to [`WriterId::REGISTER`], which has no node. A finished proposal is stored at
+//!   a majority. So the entry may rise to a time after rounds with a majority, each replica complete and aware that the
+//!   proposals up to that time are finished. That would lose a proposal which a damaged disk has lost and an absent replica
+//!   still has, so the entry waits for all replicas until a tombstone is overdue.
 //! * Rows are stripped only by a clock that is stored before them or in the same batch. Otherwise a crash could roll
 //!   back the clock and keep the rows, and nothing would record what they had overwritten.
 
@@ -30,10 +31,19 @@ use troupe_base::ids::{NodeId, WriterId};
 use troupe_base::limits::OPEN_WRITERS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{CLOSED, Context};
+use troupe_control::layout::ReplicaSet;
 
-/// A logical time of one shard clock. It orders what the shard learns, and only grows while the shard runs.
+/// A logical time of one shard clock. It grows whenever the shard learns something, so a repeated round that began at the
+/// same moment has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Moment(pub u64);
+
+impl Moment {
+    fn advance(&mut self) -> Moment {
+        self.0 += 1;
+        *self
+    }
+}
 
 /// What another replica reported about itself when a round with it began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,14 +128,13 @@ impl ShardClock {
         for &earlier in earlier.iter().filter(|&&earlier| earlier != writer) {
             clock.has_ended(earlier);
         }
-        let known: Vec<WriterId> = clock.taken_in.pairs().iter().map(|pair| pair.0).collect();
-        known.into_iter().for_each(|writer| clock.observe(writer));
+        clock.taken_in.clone().dots().for_each(|dot| clock.observe(dot.writer));
         clock
     }
 
     /// Starts over with an empty clock, in which `writer` mints.
     pub(super) fn reset(&mut self, writer: WriterId) {
-        let since = self.tick();
+        let since = self.now.advance();
         *self = ShardClock { now: since, since, ..ShardClock::open(Context::empty(), writer, 0, &[]) };
     }
 
@@ -188,7 +197,7 @@ impl ShardClock {
     /// Retires the current writer id. `writer` mints from now on.
     pub fn writer_begins(&mut self, writer: WriterId) {
         debug_assert_ne!(writer, self.writer, "a retired writer id mints no more");
-        self.is_dirty |= self.taken_in.raise(self.writer, self.committed);
+        self.raise(self.writer, self.committed);
         self.has_ended(self.writer);
         self.writer = writer;
         self.committed = 0;
@@ -201,7 +210,7 @@ impl ShardClock {
         let is_open =
             writer != self.writer && writer != WriterId::REGISTER && self.taken_in.time_of(writer) != CLOSED;
         if is_open && !self.open.contains_key(&writer) && self.open.len() < OPEN_WRITERS_MAX {
-            let first_seen = self.tick();
+            let first_seen = self.now.advance();
             self.open.insert(writer, OpenWriter { first_seen, ..OpenWriter::default() });
         }
     }
@@ -210,7 +219,9 @@ impl ShardClock {
     pub fn round_is_stored(&mut self, end: &RoundEnd) {
         self.compared(end);
         self.cover_finished(end);
-        self.adopt(&end.clock);
+        // The round has brought everything that the other replica's clock covers.
+        let own = self.writer;
+        end.clock.dots().filter(|dot| dot.writer != own).for_each(|dot| self.raise(dot.writer, dot.time));
     }
 
     fn cover_finished(&mut self, end: &RoundEnd) {
@@ -225,7 +236,21 @@ impl ShardClock {
         let at_all = others.iter().map(|replica| self.finished_at.get(replica).copied().unwrap_or(0)).min();
         let time =
             if is_on(Mutation::RegisterCoveredByOneRound) { side.finished } else { at_all.unwrap_or(0) };
-        self.is_dirty |= self.taken_in.raise(WriterId::REGISTER, time);
+        self.raise(WriterId::REGISTER, time);
+    }
+
+    /// Covers the conditional writes up to `time`, as far as a majority of the read set has shown them. This replica, on
+    /// `node`, must be complete.
+    pub fn cover_by_majority(&mut self, time: u64, node: NodeId, read_set: &ReplicaSet) {
+        let shown = |replica: &NodeId| match self.finished_at.get(replica) {
+            _ if *replica == node => self.finished,
+            finished => finished.copied().unwrap_or(0),
+        };
+        let mut times: Vec<u64> = read_set.nodes.iter().map(shown).collect();
+        times.sort_unstable();
+        let majority = read_set.majority() - usize::from(is_on(Mutation::RegisterCoveredByAMinority));
+        let by_majority = times.into_iter().nth_back(majority.saturating_sub(1)).unwrap_or(0);
+        self.raise(WriterId::REGISTER, time.min(by_majority));
     }
 
     fn compared(&mut self, end: &RoundEnd) {
@@ -233,10 +258,8 @@ impl ShardClock {
         // This node's own writer id is known by its own commits. A writer id that has committed nothing is not tracked until a
         // state names it. Otherwise each crash would leave a closed writer id in every idle shard.
         if side.writer != self.writer && side.committed > 0 {
-            self.is_dirty |= self.taken_in.raise(side.writer, side.committed);
-            self.observe(side.writer);
+            self.raise(side.writer, side.committed);
         }
-        let now = self.tick();
         let closes_early = is_on(Mutation::ClosedOverWhatIsUnderWay);
         if !is_answer && !closes_early {
             return;
@@ -252,43 +275,24 @@ impl ShardClock {
             if open.ended.map_or(open.first_seen <= began, |ended| counts && ended <= began) {
                 open.add(side.peer);
             }
-            if open.has_all(others) {
-                open.end(now);
+            if open.ended.is_none() && open.has_all(others) {
+                open.end(self.now.advance());
             }
             if open.ended.is_some() && open.has_all(others) {
                 coverage::reach(Situation::WriterClosedByRounds);
                 closed.push(writer);
             }
         }
-        closed.into_iter().for_each(|writer| self.close(writer));
-    }
-
-    /// Adopts another replica's clock, after a round has brought everything that it covers. The own writer id's entry is
-    /// left alone.
-    fn adopt(&mut self, theirs: &Context) {
-        for &(writer, time) in theirs.pairs() {
-            if writer == self.writer {
-                continue;
-            }
-            if time == CLOSED {
-                self.close(writer);
-            } else {
-                self.is_dirty |= self.taken_in.raise(writer, time);
-                self.observe(writer);
-            }
-        }
+        closed.into_iter().for_each(|writer| self.raise(writer, CLOSED));
     }
 
     /// Closes every writer id that has ended. Valid only if no other node holds the shard, as far as this node knows. The
     /// other open writer ids may belong to replicas in a layout version that this node has not received yet.
     pub fn close_ended_writers(&mut self) {
         // A sole replica is the majority that has the finished conditional writes.
-        if self.taken_in.raise(WriterId::REGISTER, self.finished) {
-            self.is_dirty = true;
-            self.tick();
-        }
+        self.raise(WriterId::REGISTER, self.finished);
         let ended = self.open.iter().filter(|(_, open)| open.ended.is_some()).map(|(writer, _)| *writer);
-        ended.collect::<Vec<_>>().into_iter().for_each(|writer| self.close(writer));
+        ended.collect::<Vec<_>>().into_iter().for_each(|writer| self.raise(writer, CLOSED));
     }
 
     /// Whether the next batch has to store the shard's row.
@@ -311,23 +315,25 @@ impl ShardClock {
     /// Has the next batch store the shard's row, for example because the batch that carried it may have been refused.
     pub fn mark_dirty(&mut self) {
         self.is_dirty = true;
+        // A round makes the shard store its row, so the next one is no repetition.
+        self.now.advance();
     }
 
     fn has_ended(&mut self, writer: WriterId) {
         if self.taken_in.time_of(writer) != CLOSED {
-            let now = self.tick();
-            self.open.entry(writer).or_default().end(now);
+            self.open.entry(writer).or_default().end(self.now.advance());
         }
     }
 
-    fn close(&mut self, writer: WriterId) {
-        debug_assert_ne!(writer, self.writer, "the writer id that mints is never closed");
-        self.open.remove(&writer);
-        self.is_dirty |= self.taken_in.raise(writer, CLOSED);
-    }
-
-    fn tick(&mut self) -> Moment {
-        self.now = Moment(self.now.0 + 1);
-        self.now
+    /// Records that every dot of `writer` up to `time` was taken in.
+    fn raise(&mut self, writer: WriterId, time: u64) {
+        if self.taken_in.raise(writer, time) {
+            self.mark_dirty();
+            self.observe(writer);
+        }
+        if time == CLOSED {
+            debug_assert_ne!(writer, self.writer, "the writer id that mints is never closed");
+            self.open.remove(&writer);
+        }
     }
 }

@@ -252,6 +252,9 @@ impl ShardCore {
                     self.clock.close_ended_writers();
                 }
             }
+            Event::TombstonesOverdue { time, read_set } => {
+                self.clock.cover_by_majority(time, self.node, &read_set)
+            }
             Event::Removed => {
                 self.acceptor.clear();
                 self.reset(Completeness::removed);

@@ -5,6 +5,7 @@ use super::{
 use std::collections::BTreeSet;
 use troupe_base::ids::{NodeId, WriterId};
 use troupe_causality::Context;
+use troupe_control::layout::ReplicaSet;
 use troupe_store::lane::PersistError;
 use troupe_store::{Position, Write};
 
@@ -55,6 +56,9 @@ pub enum Event {
         /// Whether no other node holds the shard in any live layout version.
         is_sole_replica: bool,
     },
+    /// Tombstones have outlived their delay, and wait for the clock to cover the conditional writes up to `time`. Only for
+    /// a complete replica.
+    TombstonesOverdue { time: u64, read_set: ReplicaSet },
     /// The last row of a shard that this node is dropping has been removed.
     Removed,
     /// The timer of [`super::Effect::ScheduleTick`] has fired.

@@ -35,7 +35,7 @@ use troupe_base::limits::{
 };
 use troupe_base::request_context::TimedWrite;
 use troupe_causality::{Context, SeenMarker};
-use troupe_control::layout::Layout;
+use troupe_control::layout::{Layout, ReplicaSet};
 use troupe_store::integrity::row_check::Findings;
 use troupe_store::lane::LaneHandle;
 use troupe_store::range::KeyRange;
@@ -543,11 +543,6 @@ impl Shards {
         self.published(shard).register()
     }
 
-    /// A time up to which the shard's conditional writes are known to be finished.
-    pub fn finished(&self, shard: ShardIndex) -> u64 {
-        self.published(shard).finished()
-    }
-
     /// Runs `task` on the thread of a shard. It is dropped if that thread has stopped.
     pub fn spawn_beside(&self, shard: ShardIndex, task: impl Future<Output = ()> + Send + 'static) {
         self.inner.arbiters[thread_of(shard, self.inner.arbiters.len())].spawn(task);
@@ -627,16 +622,6 @@ impl Shards {
     /// [`Shards::view`].
     pub fn clock(&self, shard: ShardIndex) -> Context {
         self.published(shard).clock()
-    }
-
-    /// The [`RoundEnd::began`] of a round of anti-entropy that begins now.
-    pub fn moment(&self, shard: ShardIndex) -> Moment {
-        self.published(shard).moment()
-    }
-
-    /// The writer ids of which a snapshot taken around or after this call may lack values that some replica will store.
-    pub fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
-        self.published(shard).under_way()
     }
 
     /// Whether this node's replica counts towards the quorum of a client's read. In the modes whose reads may miss writes,
@@ -889,6 +874,19 @@ impl Shards {
         self.notify(shard, Event::AllowCollection { upto, is_sole_replica }).await
     }
 
+    /// Sends [`Event::TombstonesOverdue`].
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn report_overdue(
+        &self,
+        shard: ShardIndex,
+        time: u64,
+        read_set: ReplicaSet,
+    ) -> Result<(), PollError> {
+        self.notify(shard, Event::TombstonesOverdue { time, read_set }).await
+    }
+
     /// Resets the clock of a shard that this node is dropping, once its last row has been removed.
     ///
     /// # Errors
@@ -950,7 +948,7 @@ pub trait StoredShards {
         self.view(shard)
     }
 
-    /// The logical time of the shard clock.
+    /// The [`RoundEnd::began`] of a round that begins now.
     fn moment(&self, shard: ShardIndex) -> Moment;
 
     /// Whether the shard's answers count towards a read's quorum.
@@ -988,7 +986,7 @@ impl StoredShards for Shards {
     }
 
     fn moment(&self, shard: ShardIndex) -> Moment {
-        Shards::moment(self, shard)
+        self.published(shard).moment()
     }
 
     fn may_vote(&self, shard: ShardIndex) -> bool {
@@ -1000,7 +998,7 @@ impl StoredShards for Shards {
     }
 
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
-        Shards::under_way(self, shard)
+        self.published(shard).under_way()
     }
 
     fn register(&self, shard: ShardIndex) -> Register {
@@ -1008,6 +1006,6 @@ impl StoredShards for Shards {
     }
 
     fn finished(&self, shard: ShardIndex) -> u64 {
-        Shards::finished(self, shard)
+        self.published(shard).finished()
     }
 }

@@ -1,14 +1,13 @@
 //! What a coordinator sends to the other replicas of a shard, and what they answer.
 //!
 //! ```text
-//! body    = postcard(Message)+                          the subsystem's byte precedes it
-//! Merge   = 0 ‖ shard varint ‖ clock ‖ states varint ‖ state* ‖ outcomes
-//! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state* ‖ outcomes    see below
-//! Chosen  = 2 ‖ shard varint ‖ clock ‖ (0 | 1 ‖ omitted[16]) ‖ states varint ‖ state* ‖ proposal id
+//! body    = merge+                                      the subsystem's byte precedes it
+//! merge   = shard varint ‖ clock ‖ (0 | 1 ‖ omitted) ‖ states varint ‖ state* ‖ outcomes ‖ (0 | 1 ‖ proposal id)
+//! omitted = before varint ‖ digest[16]                  see below
 //! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
 //! outcomes = [(time varint ‖ hash[16] ‖ len ‖ outcome)] ‖ [(first varint ‖ last varint)]    the latter are forgotten
-//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ count varint ‖ writer varint* | 3)+    one for each message, in their order
+//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ clock | 3)+    one for each message, in their order
 //! ```
 //!
 //! The order of the variants is the wire format, so new ones are appended. Every length is checked against the
@@ -22,36 +21,20 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::hash::Hasher;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
-use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
+use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, NAMED_WRITERS_MAX, SHARD_COUNT};
 use troupe_causality::{CLOSED, Context};
 use troupe_store::outcomes::Outcomes;
 
 /// A [`MergeRequest`] as it is sent.
 #[derive(Serialize, Deserialize)]
-pub enum Message<'a> {
-    Merge {
-        shard: ShardIndex,
-        clock: Context,
-        #[serde(borrow)]
-        states: Vec<WireItemState<'a>>,
-        outcomes: Cow<'a, Outcomes>,
-    },
-    Short {
-        shard: ShardIndex,
-        clock: Context,
-        omitted: Omitted,
-        #[serde(borrow)]
-        states: Vec<WireItemState<'a>>,
-        outcomes: Cow<'a, Outcomes>,
-    },
-    Chosen {
-        shard: ShardIndex,
-        clock: Context,
-        omitted: Option<Omitted>,
-        #[serde(borrow)]
-        states: Vec<WireItemState<'a>>,
-        proposal: ProposalId,
-    },
+pub struct Message<'a> {
+    shard: ShardIndex,
+    clock: Context,
+    omitted: Option<Omitted>,
+    #[serde(borrow)]
+    states: Vec<WireItemState<'a>>,
+    outcomes: Cow<'a, Outcomes>,
+    proposal: Option<ProposalId>,
 }
 
 /// An [`ItemState`] that borrows from a message.
@@ -71,7 +54,7 @@ pub struct MergeRequest {
     pub shard: ShardIndex,
     /// The states and the sender's clock.
     pub states: States,
-    /// The digest of the writer ids that the clock omits. The receiver has to restore them before it merges.
+    /// The digest of the entries that the clock omits. The receiver has to restore them before it merges.
     pub omitted: Option<Omitted>,
     /// The proposal whose values and outcomes the states omit. The receiver has to restore them from its register.
     pub proposal: Option<ProposalId>,
@@ -83,9 +66,8 @@ pub enum MergeAnswer {
     Stored,
     /// They are not known to be durable.
     Refused(WriteError),
-    /// Nothing was merged, because the omitted writer ids are not those that the replica has closed, which are listed here.
-    /// The replica needs the whole clock.
-    OtherClosedWriters(Vec<WriterId>),
+    /// Nothing was merged, because the omitted entries differ from those in this clock of the replica. It needs the whole clock.
+    OtherClock(Context),
     /// Nothing was merged, because the replica's register does not hold the proposal. The replica needs the values.
     OtherProposal,
 }
@@ -115,25 +97,16 @@ impl MergeRequest {
             sort_key: state.sort_key.as_str(),
             item: state.encoded(),
         });
-        let outcomes = Cow::Borrowed(&states.outcomes);
-        let message = match (short, accepted) {
-            (short, Some((proposal, _))) => {
-                let (clock, omitted) = short.unzip();
-                let clock = clock.unwrap_or_else(|| states.clock.clone());
-                Message::Chosen { shard, clock, omitted, states: wire.collect(), proposal }
-            }
-            (Some((clock, omitted)), None) => {
-                Message::Short { shard, clock, omitted, states: wire.collect(), outcomes }
-            }
-            (None, None) => {
-                Message::Merge { shard, clock: states.clock.clone(), states: wire.collect(), outcomes }
-            }
+        let (clock, omitted) = short.unzip();
+        let message = Message {
+            shard,
+            clock: clock.unwrap_or_else(|| states.clock.clone()),
+            omitted,
+            states: wire.collect(),
+            outcomes: if accepted.is_some() { Cow::default() } else { Cow::Borrowed(&states.outcomes) },
+            proposal: accepted.map(|(proposal, _)| proposal),
         };
-        // Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
-        let size = postcard::serialize_with_flavor(&message, postcard::ser_flavors::Size::default());
-        let mut body = vec![0; size.expect("a message is made of what postcard knows")];
-        postcard::to_slice(&message, &mut body).expect("the buffer is as long as the message");
-        body
+        to_bytes(&message)
     }
 
     /// Decodes one or more concatenated merges. The items share the body's memory.
@@ -156,17 +129,8 @@ impl MergeRequest {
 
     /// Decodes the first merge in `bytes`, which is a suffix of `body`.
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
-        let (message, rest) = postcard::take_from_bytes::<Message<'_>>(bytes).map_err(|_| MalformedMerge)?;
-        let proposal = if let Message::Chosen { proposal, .. } = message { Some(proposal) } else { None };
-        let (shard, clock, omitted, states, outcomes) = match message {
-            Message::Merge { shard, clock, states, outcomes } => (shard, clock, None, states, outcomes),
-            Message::Short { shard, clock, omitted, states, outcomes } => {
-                (shard, clock, Some(omitted), states, outcomes)
-            }
-            Message::Chosen { shard, clock, omitted, states, .. } => {
-                (shard, clock, omitted, states, Cow::default())
-            }
-        };
+        let (Message { shard, clock, omitted, states, outcomes, proposal }, rest) =
+            postcard::take_from_bytes(bytes).map_err(|_| MalformedMerge)?;
         if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_WRITERS_MAX {
             return Err(MalformedMerge);
         }
@@ -184,6 +148,14 @@ impl MergeRequest {
     }
 }
 
+/// Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
+pub(super) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
+    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let mut bytes = vec![0; size.expect("it is made of what postcard knows")];
+    postcard::to_slice(value, &mut bytes).expect("the buffer is long enough");
+    bytes
+}
+
 impl MergeAnswer {
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("a vector grows")
@@ -191,10 +163,7 @@ impl MergeAnswer {
 
     /// Decodes what [`MergeAnswer::encode`] wrote.
     pub fn decode(body: &[u8]) -> Result<MergeAnswer, MalformedMerge> {
-        match postcard::take_from_bytes(body) {
-            Ok((answer, [])) => Ok(answer),
-            Ok(_) | Err(_) => Err(MalformedMerge),
-        }
+        MergeAnswer::decode_all(body, 1)?.pop().ok_or(MalformedMerge)
     }
 
     /// Encodes the answers to several merges as one body.
@@ -217,42 +186,54 @@ impl MergeAnswer {
     }
 }
 
-// A shard clock without the closed writer ids that the receiver has closed as well.
+// A shard clock without the old entries that the receiver has as well.
 //
-// Each crash of a replica ends a writer id, which stays in every clock as closed. A merge carries one digest in place of
-// all of them. The receiver puts its own closed writer ids back in and compares the digest. It either gets exactly the
-// sender's clock or asks for the whole one. So this changes the size of a merge, never its meaning.
+// Each restart of a replica ends a writer id, which stays in every clock: closed, or open while a replica is away. A merge
+// carries one digest in place of all of them. The receiver puts its own old entries back in and compares the digest. It either
+// gets exactly the sender's clock or asks for the whole one. So this changes the size of a merge, never its meaning.
 
-/// A digest of the closed writer ids that a clock leaves out.
+/// The entries that a clock leaves out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Omitted([u8; 16]);
+pub struct Omitted {
+    /// They are closed, or have a lower time than this.
+    before: u64,
+    digest: [u8; 16],
+}
 
 impl Omitted {
-    fn of(pairs: &[(WriterId, u64)]) -> Omitted {
+    fn of(before: u64, pairs: &[(WriterId, u64)]) -> Omitted {
         let mut hasher = SipHasher13::new();
-        pairs.iter().for_each(|(writer, _)| hasher.write(&writer.0.to_le_bytes()));
-        Omitted(hasher.finish128().as_u128().to_le_bytes())
+        for (writer, time) in pairs {
+            hasher.write([writer.0, *time].map(u64::to_le_bytes).as_flattened());
+        }
+        Omitted { before, digest: hasher.finish128().as_u128().to_le_bytes() }
     }
 }
 
-/// Leaves the closed writer ids out of `clock`; `None` if there are none. The `unshared` writer ids are named in any case, with
+fn is_old(time: u64, before: u64) -> bool {
+    time == CLOSED || time < before
+}
+
+/// Leaves the old entries out of `clock`; `None` if there are none. The `unshared` writer ids are named in any case, with
 /// the time 0 where the clock lacks them.
 pub(super) fn shorten(clock: &Context, unshared: &BTreeSet<WriterId>) -> Option<(Context, Omitted)> {
-    let is_omitted = |(writer, time): &&(WriterId, u64)| *time == CLOSED && !unshared.contains(writer);
+    let mut open: Vec<u64> = clock.dots().map(|dot| dot.time).filter(|time| *time != CLOSED).collect();
+    open.sort_unstable();
+    let before = open.into_iter().nth_back(NAMED_WRITERS_MAX).map_or(0, |newest_omitted| newest_omitted + 1);
+    let is_omitted = |(writer, time): &&(WriterId, u64)| is_old(*time, before) && !unshared.contains(writer);
     clock.pairs().iter().find(is_omitted)?;
     let (omitted, mut named): (Vec<_>, Vec<_>) = clock.pairs().iter().partition(is_omitted);
     named.extend(unshared.iter().filter(|writer| clock.time_of(**writer) == 0).map(|writer| (*writer, 0)));
     named.sort_unstable();
-    Some((Context::from_ascending(named)?, Omitted::of(&omitted)))
+    Some((Context::from_ascending(named)?, Omitted::of(before, &omitted)))
 }
 
-/// The clock that was shortened to `named`; `None` if `own`, the receiver's clock, has closed other writer ids than were
-/// omitted.
+/// The clock that was shortened to `named`; `None` if `own`, the receiver's clock, has other old entries than were omitted.
 pub(super) fn restore(named: &Context, omitted: Omitted, own: &Context) -> Option<Context> {
     let is_named = |writer: &WriterId| named.pairs().binary_search_by_key(writer, |pair| pair.0).is_ok();
-    let mut pairs: Vec<_> =
-        closed(own).filter(|writer| !is_named(writer)).map(|writer| (writer, CLOSED)).collect();
-    if Omitted::of(&pairs) != omitted {
+    let mut pairs = own.pairs().to_vec();
+    pairs.retain(|(writer, time)| is_old(*time, omitted.before) && !is_named(writer));
+    if Omitted::of(omitted.before, &pairs) != omitted {
         return None;
     }
     pairs.extend(named.pairs().iter().filter(|(_, time)| *time > 0));
@@ -260,14 +241,10 @@ pub(super) fn restore(named: &Context, omitted: Omitted, own: &Context) -> Optio
     Context::from_ascending(pairs)
 }
 
-/// The closed writer ids of a clock, ascending.
-pub(super) fn closed(clock: &Context) -> impl Iterator<Item = WriterId> {
-    clock.pairs().iter().filter(|(_, time)| *time == CLOSED).map(|(writer, _)| *writer)
-}
-
-/// The writer ids that only one side has closed.
-pub(super) fn unshared(clock: &Context, theirs: impl IntoIterator<Item = WriterId>) -> BTreeSet<WriterId> {
-    &closed(clock).collect::<BTreeSet<_>>() ^ &theirs.into_iter().collect()
+/// The writer ids whose entries differ.
+pub(super) fn unshared(ours: &Context, theirs: &Context) -> BTreeSet<WriterId> {
+    let writers = ours.dots().chain(theirs.dots()).map(|dot| dot.writer);
+    writers.filter(|writer| ours.time_of(*writer) != theirs.time_of(*writer)).collect()
 }
 
 #[cfg(test)]
@@ -277,7 +254,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn clock() -> impl Strategy<Value = Context> {
-        btree_map((0..6_u64).prop_map(WriterId), prop_oneof![1 => 1..3_u64, 3 => Just(CLOSED)], 0..6)
+        btree_map((0..16_u64).prop_map(WriterId), prop_oneof![3 => 1..9_u64, 1 => Just(CLOSED)], 0..16)
             .prop_map(|pairs| Context::from_ascending(pairs.into_iter().collect()).unwrap())
     }
 
@@ -291,8 +268,8 @@ mod tests {
         }
 
         #[test]
-        fn a_sender_that_knows_the_receivers_closed_writers_is_understood(sent in clock(), own in clock()) {
-            if let Some((named, omitted)) = shorten(&sent, &unshared(&sent, closed(&own))) {
+        fn a_sender_that_knows_the_receivers_clock_is_understood(sent in clock(), own in clock()) {
+            if let Some((named, omitted)) = shorten(&sent, &unshared(&sent, &own)) {
                 prop_assert_eq!(restore(&named, omitted, &own), Some(sent));
             }
         }

@@ -9,6 +9,7 @@
 //! proposal = origin ballot ‖ previous varint ‖ count varint ‖ item state* ‖ outcomes
 //! ```
 
+use super::message::to_bytes;
 use super::{ItemState, States};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::Arc;
@@ -152,11 +153,7 @@ impl Register {
 
     /// The bytes that are stored.
     pub fn encode(&self) -> Vec<u8> {
-        let head = (self.promised, self.accepted, &self.open);
-        // Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
-        let size = postcard::serialize_with_flavor(&head, postcard::ser_flavors::Size::default());
-        let mut bytes = vec![0; size.expect("a register is made of what postcard knows")];
-        postcard::to_slice(&head, &mut bytes).expect("the buffer is as long as the register");
+        let bytes = to_bytes(&(self.promised, self.accepted, &self.open));
         let ids = self.lineage.0.iter().take_while(|id| **id != ProposalId::default());
         ids.fold(bytes, |bytes, id| postcard::to_extend(id, bytes).expect("a vector grows"))
     }

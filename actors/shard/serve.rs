@@ -71,8 +71,6 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
     }
     let Some(omitted) = omitted else { return Ok(states) };
     let own = shards.clock(shard);
-    match message::restore(&states.clock, omitted, &own) {
-        Some(clock) => Ok(States { clock, ..states }),
-        None => Err(MergeAnswer::OtherClosedWriters(message::closed(&own).collect())),
-    }
+    let clock = message::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
+    Ok(States { clock, ..states })
 }

@@ -131,6 +131,12 @@ impl Cluster {
         Cluster::found(layout(storage, nodes), nodes, ShardLimits::default(), Arbiter::current(), links).await
     }
 
+    /// Three replicas with all their background work, which collects tombstones after `tombstone_delay_ms`.
+    pub async fn start_with_collection(tombstone_delay_ms: u64) -> Cluster {
+        let limits = ShardLimits { tombstone_delay_ms, ..ShardLimits::default() };
+        Cluster::found(layout(3, 3), 3, limits, Arbiter::current(), |network, id| network.node(id)).await
+    }
+
     /// Starts the nodes, applies the layout's versions as an operator does, and waits until every replica votes.
     async fn found(
         layout: Layout,

@@ -108,8 +108,7 @@ impl CatchUp {
     /// The live layout versions changed.
     pub(crate) fn layout_changed(&mut self, me: NodeId, view: &ShardView) -> Option<Transition> {
         let before = self.task;
-        let drops_early = is_on(Mutation::ShardDroppedBeforeRetirement)
-            || is_on(Mutation::ShardDroppedBeforeTheVersionRetired);
+        let drops_early = is_on(Mutation::ShardDroppedBeforeTheVersionRetired);
         let is_out = if drops_early { view.last_run(me).is_none() } else { view.first_with(me).is_none() };
         let caught_up = |version| view.caught_up_to(me, version);
         self.task = match before {

@@ -1,6 +1,6 @@
 //! Finds differences by comparing a peer's listing of spans with the local rows.
 
-use super::responder::ResponseLimits;
+use super::responder::{ResponseLimits, states};
 use crate::message::{ListedRows, SpanListing};
 use crate::replica::{FetchedStates, LocalReplica, Span};
 use std::collections::VecDeque;
@@ -31,14 +31,10 @@ pub(super) fn differing(
     for part in parts {
         let Some(span) = asked.pop_front() else { return Ok(None) };
         let is_inside = |key: &ItemKey| span.contains(shard, key);
-        let (ListedRows::Items(rows) | ListedRows::Runs(rows)) = &part.rows;
-        if !rows.iter().all(|(key, _)| is_inside(key)) || !part.through.iter().all(is_inside) {
+        if !part.rows.keys().iter().all(|(key, _)| is_inside(key)) || !part.through.iter().all(is_inside) {
             return Ok(None);
         }
-        let covered = match &part.through {
-            Some(through) => Span { last: Some(through.clone()), ..span.clone() },
-            None => span.clone(),
-        };
+        let covered = Span { last: part.through.clone().or_else(|| span.last.clone()), ..span.clone() };
         match part.rows {
             ListedRows::Items(rows) => compare_items(replica, shard, &covered, &rows, limits, &mut found)?,
             ListedRows::Runs(runs) => compare_runs(replica, shard, &covered, &runs, limits, &mut found)?,
@@ -51,11 +47,7 @@ pub(super) fn differing(
     Ok(Some(found))
 }
 
-/// The most local items compared with one listing. It exceeds the listing's length, because the peer may lack items.
-fn own_rows_max(limits: ResponseLimits) -> usize {
-    limits.response_rows
-}
-
+/// Compares more local items than a listing has, because the peer may lack items.
 fn compare_items(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -68,7 +60,7 @@ fn compare_items(
     let mut own_rows = 0;
     let mut reached = None;
     replica.scan(shard, span, &mut |key, own| {
-        if own_rows == own_rows_max(limits) {
+        if own_rows == limits.response_rows {
             return ControlFlow::Break(());
         }
         own_rows += 1;
@@ -79,7 +71,7 @@ fn compare_items(
         if digest != Some(own) {
             found.suspects.push(Suspect::new(key.clone(), digest));
         }
-        if own_rows == own_rows_max(limits) {
+        if own_rows == limits.response_rows {
             reached = Some(key);
         }
         ControlFlow::Continue(())
@@ -156,22 +148,15 @@ impl Suspect {
     }
 }
 
-/// Items that are being merged locally.
-pub(super) struct MergePage {
-    /// What to merge; `None` if neither replica holds any of the items.
-    pub(super) merge: Option<States>,
-    pub(super) suspects: Vec<Suspect>,
-}
-
 /// Builds the local merge from the peer's states. An item that the peer lacks is merged as an empty state, which the
 /// peer's clock fills. Returns `None` if a state does not belong to the requested key.
 pub(super) fn local_merge(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
     theirs: FetchedStates,
-    mut suspects: Vec<Suspect>,
+    suspects: &mut [Suspect],
     bytes_max: usize,
-) -> Result<Option<MergePage>, StoreError> {
+) -> Result<Option<States>, StoreError> {
     let FetchedStates { clock, states } = theirs;
     let mut to_merge = Vec::with_capacity(states.len());
     let mut lacking = Vec::new();
@@ -193,8 +178,7 @@ pub(super) fn local_merge(
         let empty = own.into_iter().flatten().map(|own| ItemState::lacking(own.partition, own.sort_key));
         to_merge.extend(empty);
     }
-    let merge = (!to_merge.is_empty()).then_some(States::new(clock, to_merge));
-    Ok(Some(MergePage { merge, suspects }))
+    Ok(Some(States::new(clock, to_merge)))
 }
 
 /// Builds a push from the front of `merged`: at most `page` items, and no more than fit in one message. Returns `None`
@@ -204,7 +188,7 @@ pub(super) fn next_push(
     shard: ShardIndex,
     merged: &mut VecDeque<Suspect>,
     page: usize,
-    states: impl FnOnce(&[ItemKey]) -> Result<FetchedStates, StoreError>,
+    limits: ResponseLimits,
 ) -> Result<Option<States>, StoreError> {
     let page: Vec<Suspect> = merged.drain(..merged.len().min(page)).collect();
     let keys: Vec<ItemKey> = page.iter().map(|suspect| suspect.key.clone()).collect();
@@ -216,7 +200,7 @@ pub(super) fn next_push(
         return Ok(None);
     }
     let keys: Vec<ItemKey> = behind.iter().map(|suspect| suspect.key.clone()).collect();
-    let FetchedStates { clock, states: own } = states(&keys)?;
+    let FetchedStates { clock, states: own } = states(replica, shard, &keys, limits)?;
     for suspect in behind.split_off(own.len().clamp(1, keys.len())).into_iter().rev() {
         merged.push_front(suspect);
     }

@@ -9,8 +9,7 @@ pub use responder::{ResponseLimits, respond};
 
 use super::message::{AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage};
 use super::replica::{FetchedStates, LocalReplica, Span};
-use diff::{Differences, MergePage, Suspect, differing, local_merge, next_push};
-use responder::states;
+use diff::{Differences, Suspect, differing, local_merge, next_push};
 use std::collections::VecDeque;
 use troupe_base::coverage;
 use troupe_base::coverage::Situation;
@@ -71,7 +70,7 @@ enum RoundPhase {
     Pause,
     Digests(Vec<Suspect>),
     Fetch(Vec<Suspect>),
-    Merge(MergePage),
+    Merge(Vec<Suspect>),
     Push,
 }
 
@@ -153,12 +152,8 @@ impl Round {
         self.items
     }
 
-    /// The first step.
-    pub(crate) fn begin(&self) -> RoundOutput {
-        RoundOutput::Ask(self.opening_request())
-    }
-
-    fn opening_request(&self) -> AntiEntropyRequest {
+    /// The first request.
+    pub(crate) fn opening_request(&self) -> AntiEntropyRequest {
         if let RoundPhase::Outcomes(span) = self.phase {
             AntiEntropyRequest::Outcomes(self.shard, span)
         } else {
@@ -182,10 +177,10 @@ impl Round {
                 self.answered(answer, phase, replica)
             }
             (RoundInput::Paused, RoundPhase::Pause) => Ok(self.recheck()),
-            (RoundInput::Merged, RoundPhase::Merge(page)) => {
+            (RoundInput::Merged, RoundPhase::Merge(suspects)) => {
                 self.page = ANTI_ENTROPY_KEYS_MAX;
-                self.items += page.suspects.len() as u64;
-                self.to_push.extend(page.suspects);
+                self.items += suspects.len() as u64;
+                self.to_push.extend(suspects);
                 self.next(replica)
             }
             (RoundInput::Paused | RoundInput::Merged, _) => Ok(RoundOutput::Abort),
@@ -236,19 +231,8 @@ impl Round {
                 coverage::reach(Situation::PushRefusedByFullReplica);
                 self.stop_pushing();
             }
-            (
-                AntiEntropyResponse::Compared(..)
-                | AntiEntropyResponse::Segments(..)
-                | AntiEntropyResponse::Listed(..)
-                | AntiEntropyResponse::Digests(..)
-                | AntiEntropyResponse::Fetched { .. }
-                | AntiEntropyResponse::Copied(..)
-                | AntiEntropyResponse::Pushed(_)
-                | AntiEntropyResponse::DiskFull(_)
-                | AntiEntropyResponse::Finished
-                | AntiEntropyResponse::Declined,
-                _,
-            ) => return Ok(RoundOutput::Abort),
+            // The response is not one to the request of this phase.
+            _ => return Ok(RoundOutput::Abort),
         }
         self.next(replica)
     }
@@ -341,14 +325,14 @@ impl Round {
             self.differing.push_front(suspect);
         }
         let bytes_max = self.limits.states_bytes;
-        let Some(page) = local_merge(replica, self.shard, theirs, suspects, bytes_max)? else {
+        let Some(merge) = local_merge(replica, self.shard, theirs, &mut suspects, bytes_max)? else {
             return Ok(RoundOutput::Abort);
         };
-        let MergePage { merge, suspects } = page;
-        self.phase = RoundPhase::Merge(MergePage { merge: None, suspects });
-        match merge {
-            Some(merge) => Ok(RoundOutput::Merge(merge)),
-            None => self.step(RoundInput::Merged, replica),
+        self.phase = RoundPhase::Merge(suspects);
+        if merge.items.is_empty() {
+            self.step(RoundInput::Merged, replica)
+        } else {
+            Ok(RoundOutput::Merge(merge))
         }
     }
 
@@ -365,10 +349,7 @@ impl Round {
             self.to_push.clear();
         }
         while !self.to_push.is_empty() {
-            let push = next_push(replica, self.shard, &mut self.to_push, self.page, |keys| {
-                states(replica, self.shard, keys, self.limits)
-            })?;
-            if let Some(states) = push {
+            if let Some(states) = next_push(replica, self.shard, &mut self.to_push, self.page, self.limits)? {
                 self.phase = RoundPhase::Push;
                 return Ok(RoundOutput::Ask(AntiEntropyRequest::Push(self.shard, states)));
             }

@@ -126,9 +126,7 @@ fn list(
         }
         let part = list_span(replica, shard, span, limits)?;
         let is_cut = part.through.is_some();
-        listed += match &part.rows {
-            ListedRows::Items(rows) | ListedRows::Runs(rows) => rows.len(),
-        };
+        listed += part.rows.keys().len();
         scanned += match &part.rows {
             ListedRows::Items(rows) => rows.len(),
             ListedRows::Runs(rows) => rows.len() * limits.list_rows,

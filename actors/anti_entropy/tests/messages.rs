@@ -1,8 +1,8 @@
 //! The bytes of anti-entropy's messages.
 
 use crate::{
-    AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage, ExpectedSides, ListedRows,
-    MalformedAntiEntropyMessage, RoundStart, Span, SpanListing,
+    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage, ExpectedSides,
+    ListedRows, MalformedAntiEntropyMessage, RoundStart, Span, SpanListing,
 };
 use proptest::prelude::*;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
@@ -18,7 +18,9 @@ fn side(seed: u64) -> ComparisonSide {
         digest: 5,
         learned: Moment(6),
         under_way: [WriterId(4)].into(),
-        wants_clock: seed.is_multiple_of(3),
+        clock_digest: seed
+            .is_multiple_of(3)
+            .then(|| ClockDigest { reached: [WriterId(3)].into(), hash: [8; 8] }),
         clock: None,
         finished: 0,
         wants_register: false,
@@ -96,7 +98,7 @@ const QUESTIONS: [&str; 9] = [
     "039c0701PLACE0173",
     "049c0701PLACE0173",
     "059c07010709010101010101010101010101010101010101010101010101010101010101010101017001730f0101000000000000000001020101760000",
-    "069c07070207ac020005060104000000000009000003ac0200050601040100000000090000",
+    "069c07070207ac020005060104000000000009000003ac020005060104010103080808080808080800000000090000",
     "079c07019901PLACE017300",
     "089c070007",
 ];

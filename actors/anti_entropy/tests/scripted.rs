@@ -123,7 +123,7 @@ impl Scene {
             digest,
             learned,
             under_way,
-            wants_clock: false,
+            clock_digest: None,
             clock: Some(Context::empty()),
             finished,
             wants_register: false,
@@ -438,7 +438,9 @@ fn listed_and_expected(scene: &Scene) -> (usize, usize) {
 #[test]
 fn one_hash_stands_for_the_shards_that_have_not_changed_and_proves_as_much_as_their_sides() {
     let mut scene = Scene::of(3, limits(), &[&[0, 1]]);
-    let stored = scene.compare(|_| {});
+    scene.compare(|_| {});
+    scene.own.clock.observe(WriterId(9));
+    let stored = ["RoundStored"; 3].join(", ");
     assert_eq!((scene.wait().as_str(), listed_and_expected(&scene)), ("1000 Compare", (0, 3)));
     assert_eq!(scene.answer_with(Some(AntiEntropyResponse::Compared(START, Vec::new())), 0), stored);
 
@@ -446,6 +448,46 @@ fn one_hash_stands_for_the_shards_that_have_not_changed_and_proves_as_much_as_th
     assert_eq!((scene.wait().as_str(), listed_and_expected(&scene)), ("1000 Compare", (0, 3)));
     assert_eq!([scene.answer(), scene.wait()], ["", "60 Compare"], "a wrong hash costs no round trip");
     assert_eq!(listed_and_expected(&scene), (3, 0));
+}
+
+#[test]
+fn a_repeated_comparison_is_reported_to_the_shard_only_if_its_clock_has_learned_something() {
+    let mut scene = Scene::new();
+    let repeat = |scene: &mut Scene| scene.compare(|side| side.clock = None);
+    assert_eq!([repeat(&mut scene), repeat(&mut scene)], ["RoundStored", ""]);
+    scene.own.clock.observe(WriterId(9));
+    assert_eq!([repeat(&mut scene), repeat(&mut scene)], ["RoundStored", ""]);
+    scene.lay_out(&[&[0, 1]], 1);
+    assert_eq!(repeat(&mut scene), "RoundStored");
+}
+
+#[test]
+fn while_a_replica_is_away_the_others_are_idle_and_compare_clocks_only_after_a_commit() {
+    let mut scene = Scene::of(1, limits(), &[&[0, 1, 2]]);
+    let asks_for_clock = |scene: &mut Scene| {
+        scene.wait();
+        let AntiEntropyRequest::Compare(sides, _) = &scene.asks[0].1 else { panic!("no comparison") };
+        let asks = sides.iter().any(|(_, side)| side.clock_digest.is_some());
+        scene.answer();
+        asks
+    };
+    assert_eq!([(); 2].map(|()| asks_for_clock(&mut scene)), [true, false]);
+    scene.step(Event::Tick);
+    assert!(scene.core.is_idle_until(scene.now_ms + 999));
+    add(&mut scene.own, &["a"]);
+    scene.peer.disk.rows = scene.own.disk.rows.clone();
+    assert_eq!([(); 2].map(|()| asks_for_clock(&mut scene)), [true, false]);
+}
+
+#[test]
+fn a_clock_is_sent_only_if_it_differs_in_a_writer_id_that_the_initiator_does_not_reach() {
+    let mut scene = Scene::new();
+    add(&mut scene.own, &["a"]);
+    for (reached, is_sent) in [(vec![WriterId(1), THEIRS], false), (vec![THEIRS], true)] {
+        let clock_digest = Some(ClockDigest::of(&Context::empty(), reached.into_iter().collect()));
+        let side = scene.sides_for(id(1), &ComparisonSide { clock_digest, ..scene.side() }).remove(0);
+        assert_eq!(side.unwrap().clock.is_some(), is_sent);
+    }
 }
 
 #[test]
@@ -504,7 +546,7 @@ fn a_recovery_ends_with_an_answer_that_has_clock_and_register_and_was_asked_for_
     let mut scene = Scene::recovering();
     assert_eq!((scene.progress().recovering, scene.wait().as_str()), (1, "0 Compare"));
     let AntiEntropyRequest::Compare(sides, _) = &scene.asks[0].1 else { panic!() };
-    assert!(!sides[0].1.is_complete && sides[0].1.wants_clock && sides[0].1.wants_register);
+    assert!(!sides[0].1.is_complete && sides[0].1.wants_register);
     scene.step(Event::Voided { peer: id(1) });
     assert_eq!(scene.answer(), "RoundStored");
     let omissions: [fn(&mut ComparisonSide); 2] = [|side| side.clock = None, |side| side.register = None];
@@ -587,9 +629,9 @@ fn a_peer_gets_the_clock_and_as_many_proposals_as_fit_if_it_asks_for_them() {
     let mut scene = Scene::of(4, AntiEntropyLimits { answers, ..limits() }, &[&[0, 1]]);
     scene.own.register = register;
     scene.own.newest_outcome_ms = Some(9);
-    let mut told = |wants| {
+    let mut told = |wants: bool| {
         let sides = scene
-            .sides_for(id(1), &ComparisonSide { wants_clock: wants, wants_register: wants, ..scene.side() });
+            .sides_for(id(1), &ComparisonSide { is_complete: !wants, wants_register: wants, ..scene.side() });
         let told =
             |side: ComparisonSide| (side.clock.is_some(), side.register.is_some(), side.outcomes_upto_ms);
         sides.into_iter().flatten().map(told).collect::<Vec<_>>()

@@ -70,3 +70,15 @@ fn the_text_of_a_marker_never_changes() {
     assert_eq!(key().seal_marker(PartitionHash([5; 16]), &marker), text);
     assert_eq!(key().open_marker(PartitionHash([5; 16]), text), Ok(marker));
 }
+
+#[test]
+fn a_dot_that_was_overwritten_before_it_arrived_follows_the_branches() {
+    let mut item = Item::empty();
+    item.write(dot(1, 2), &Context::only(dot(3, 300)), Value::Tombstone);
+    let branches = "01010000000000000000010200";
+    assert_eq!(hex::encode(item.encode()), format!("{branches}03ac02"));
+    let decode =
+        |dots: &str| Item::decode(&hex::decode(format!("{branches}{dots}")).unwrap()).map(Item::into_owned);
+    assert_eq!(decode("03ac02"), Some(item));
+    assert_eq!(["0102", "03020302", "03020301"].map(decode), [None, None, None], "covered, or out of order");
+}

@@ -1,7 +1,7 @@
 //! Finds the tombstones that may be collected, a page at a time.
 
 use std::ops::ControlFlow;
-use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{ANTI_ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
 use troupe_shard::StoredShards;
 use troupe_shard::may_collect;
@@ -18,6 +18,8 @@ pub struct SweepPage {
     pub next: Position,
     /// The number of tombstone rows that may not be collected yet.
     pub kept: u64,
+    /// The newest time of a conditional write in the old tombstones among those; zero if this replica is incomplete.
+    pub overdue: u64,
     /// Whether the sweep has finished.
     pub is_last: bool,
 }
@@ -73,7 +75,13 @@ impl Sweep {
                             page.rows.push((partition.clone(), sort_key));
                         }
                         true => page.next = page.next.max(stored.changed),
-                        false => page.kept += 1,
+                        false => {
+                            page.kept += 1;
+                            if stored.changed <= self.upto && shards.may_vote(self.shard) {
+                                page.overdue =
+                                    page.overdue.max(stored.item.newest_time_of(WriterId::REGISTER));
+                            }
+                        }
                     }
                 }
                 if rows_left > 0 && page.rows.len() < ANTI_ENTROPY_REMOVED_ROWS {

@@ -95,6 +95,11 @@ async fn sweep(
             removed.await.map_err(|error| error.with_source())?;
             progress.forgotten += rows;
         }
+        if page.overdue > 0 {
+            let read_set = (parts.layout)().read_set(shard).clone();
+            // An error only means that the shard has stopped.
+            let _ = parts.shards.report_overdue(shard, page.overdue, read_set).await;
+        }
         if page.is_last {
             break;
         }

@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::{Moment, PeerSide, RoundEnd, ShardClock};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::CLOSED;
+use troupe_control::layout::{Consistency, ReplicaSet};
 
 const B: NodeId = NodeId([2; 32]);
 const C: NodeId = NodeId([3; 32]);
@@ -242,4 +243,36 @@ fn what_a_retired_writer_has_committed_is_stored() {
     assert_eq!((clock.committed(), clock.is_dirty()), (5, false));
     clock.writer_begins(WriterId(4));
     assert_eq!((clock.committed(), clock.is_dirty()), (0, true));
+}
+
+#[test]
+fn overdue_tombstones_are_covered_as_far_as_a_majority_of_complete_replicas_has_shown() {
+    let own = NodeId([1; 32]);
+    let three = ReplicaSet::new(&[own, B, C], Consistency::Consistent);
+    let five = ReplicaSet::new(&[own, B, C, NodeId([4; 32]), NodeId([5; 32])], Consistency::Dangerous);
+    let mut clock = clock();
+    clock.finished_up_to(20);
+    round_now(&mut clock, PeerSide { finished: 9, is_complete: false, ..side(C, OF_C, 0) });
+    round_now(&mut clock, PeerSide { finished: 7, ..side(B, OF_B, 0) });
+    for (overdue, read_set, covered) in [(20, &five, 0), (3, &three, 3), (20, &three, 7)] {
+        clock.cover_by_majority(overdue, own, read_set);
+        assert_eq!(clock.advertised().time_of(WriterId::REGISTER), covered);
+    }
+}
+
+/// Anti-entropy relies on that when it does not report such a round.
+#[test]
+fn a_round_that_is_repeated_at_the_same_moment_changes_nothing() {
+    let mut clock = clock();
+    clock.observe(ENDED);
+    let mut moments = BTreeMap::new();
+    for (peer, writer) in [(B, OF_B), (B, OF_B), (B, OF_B), (C, OF_C), (C, OF_C)].repeat(3) {
+        let before = clock.clone();
+        round_now(&mut clock, side(peer, writer, 1));
+        if moments.insert(peer, before.moment()) == Some(before.moment()) {
+            assert_eq!(clock, before);
+        }
+    }
+    assert_eq!(clock.advertised().time_of(ENDED), CLOSED);
+    assert_eq!(moments[&B], clock.moment(), "an idle clock stands still");
 }

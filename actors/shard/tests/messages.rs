@@ -24,13 +24,13 @@ fn the_bytes_of_a_merge_never_change() {
     let states = states(vec![state("k", &item.encode()), state("l", &Item::empty().encode())]);
     let bucket = "01".repeat(32);
     let expected = [
-        "00",   // merge
         "9c07", // shard 924
         "02",
         "05",
         "ac02",
         "09",
         "ffffffffffffffffff01", // two pairs of the clock
+        "00",                   // nothing is omitted
         "02",                   // two states
         &bucket,
         "0170",
@@ -44,6 +44,7 @@ fn the_bytes_of_a_merge_never_change() {
         "01",
         "00",   // an item that the sender does not hold
         "0000", // no outcomes
+        "00",   // no proposal
     ]
     .concat();
     assert_eq!(hex::encode(MergeRequest::encode(index(), &states)), expected);
@@ -56,14 +57,23 @@ fn the_bytes_of_a_merge_never_change() {
 
 #[test]
 fn a_merge_is_as_long_after_many_crashes_as_after_one() {
-    let encoded = |crashes: u64| {
+    let encoded = |crashes: u64, time: fn(u64) -> u64| {
         let mut states = states(Vec::new());
-        (1..crashes).for_each(|crash| _ = states.clock.raise(WriterId(100 + crash), u64::MAX));
+        (1..crashes).for_each(|crash| _ = states.clock.raise(WriterId(1000 + crash), time(crash)));
         let short = crate::message::shorten(&states.clock, &[].into());
         MergeRequest::encode_short(index(), &states, short, None)
     };
-    assert_eq!(hex::encode(encoded(1)), "019c070105ac026b5106e92a608e47766955aac0bd67c3000000");
-    assert_eq!(encoded(2_000).len(), encoded(1).len());
+    assert_eq!(
+        hex::encode(encoded(1, |_| u64::MAX)),
+        "9c070105ac02010004c32e7b0eb6ebec8315f96b24c3341700000000"
+    );
+    assert_eq!(encoded(2_000, |_| u64::MAX).len(), encoded(1, |_| u64::MAX).len());
+    let open = |crash| 1000 + crash;
+    assert_eq!(
+        encoded(2_000, open).len(),
+        encoded(10, open).len(),
+        "nothing is closed while a replica is away"
+    );
 }
 
 #[test]
@@ -77,7 +87,7 @@ fn the_bytes_of_an_answer_never_change() {
     check(MergeAnswer::Refused(WriteError::InsufficientStorage(None)), "0104");
     check(MergeAnswer::Refused(WriteError::NotHere), "0107");
     check(MergeAnswer::Refused(WriteError::Unknown(UnknownCause::Remote)), "010b");
-    check(MergeAnswer::OtherClosedWriters(vec![WriterId(5), WriterId(9)]), "02020509");
+    check(MergeAnswer::OtherClock(Context::of(Dot { writer: WriterId(5), time: 9 })), "02010509");
 }
 
 #[test]
@@ -87,7 +97,7 @@ fn a_state_of_another_shard_and_a_malformed_item_are_refused() {
     let wrong = Bytes::from(MergeRequest::encode(other, &states(vec![state("k", &[0])])));
     assert_eq!(MergeRequest::decode(&wrong), Err(MalformedMerge));
     let mut broken = good.clone();
-    broken[good.len() - 3] = 7;
+    broken[good.len() - 4] = 7;
     assert_eq!(MergeRequest::decode(&Bytes::from(broken)), Err(MalformedMerge), "seven branches are missing");
     let stretched = Bytes::from([&good[..], &[0]].concat());
     assert_eq!(MergeRequest::decode(&stretched), Err(MalformedMerge));

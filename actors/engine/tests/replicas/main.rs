@@ -1,5 +1,6 @@
 //! Several nodes as their gateways see them: whole engines, over links that a test cuts and delays.
 
+mod absence;
 mod batches;
 mod conditional;
 mod deleted_runs;

@@ -169,7 +169,6 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
         Mutation::MissingRowsVouchedFor,
         &[of_a_cluster::context::TRUE, of_a_cluster::held::EXACT, counters::EXACT],
     ),
-    (Mutation::ShardDroppedBeforeRetirement, REMEMBERED),
     (Mutation::ShardDroppedBeforeTheVersionRetired, REMEMBERED),
     (Mutation::ClockOfWhatWasMinted, &[of_a_cluster::context::TRUE]),
     (
@@ -221,6 +220,7 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
         Mutation::ProposalKnownByItsBallot,
         &[of_a_cluster::acknowledged::DURABLE, of_a_cluster::serial::CHOSEN],
     ),
+    (Mutation::RegisterCoveredByAMinority, &[of_a_cluster::context::TRUE]),
     (Mutation::RefusedWithoutTheRepair, &[of_a_cluster::acknowledged::READ]),
     (Mutation::RefusalNotRecorded, &[of_a_cluster::serial::CHOSEN, of_a_cluster::serial::KEPT]),
     (Mutation::OutcomeReadAtTheLeaderOnly, &[of_a_cluster::serial::ONCE]),

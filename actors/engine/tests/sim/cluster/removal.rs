@@ -1,9 +1,10 @@
 //! Removal of rows: those of a dropped shard, and collected tombstones.
 
+use super::invariants::context;
 use super::lane::Change;
 use super::shards::Origin;
 use super::world::Cluster;
-use crate::disk::{DiskStore, stored_row};
+use crate::disk::stored_row;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::limits::SHARD_LIMITS;
@@ -12,8 +13,8 @@ use troupe_anti_entropy::{Event, ShardTask};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, Partition, SortKey};
 use troupe_garbage_collection::removal::rows_of;
-use troupe_garbage_collection::tombstones::Sweep;
-use troupe_shard::{self as shard, Removal, ShardCore};
+use troupe_garbage_collection::tombstones::{Sweep, SweepPage};
+use troupe_shard::{self as shard, Removal};
 use troupe_store::{Position, StoreError};
 
 impl Cluster {
@@ -71,7 +72,9 @@ impl Cluster {
         for shard in 0..SHARDS.len() {
             let machine = &self.machines[node];
             let Some(process) = &machine.process else { return Ok(()) };
-            let (rows, next) = sweep(&machine.disk.store, &process.shards, shard, now)?;
+            let seen =
+                LocalShards { store: &machine.disk.store, shards: &process.shards, votes: &self.votes(node) };
+            let SweepPage { rows, next, overdue, .. } = sweep(&seen, shard, now)?;
             if !rows.is_empty() {
                 self.note(
                     "node {}, shard {}: collects {} tombstones",
@@ -83,6 +86,13 @@ impl Cluster {
             if !self.is_holder(node, shard) {
                 continue;
             }
+            if overdue > 0 {
+                let read_set = self.layout_of(node).read_set(SHARDS[shard]).clone();
+                let overdue = shard::Event::TombstonesOverdue { time: overdue, read_set };
+                self.shard_steps(node, shard, overdue, Vec::new())?;
+                self.stores_row(node, shard)?;
+                ItemIndex::all().try_for_each(|at| context::check(self, node, at))?;
+            }
             if next > Position(0) || is_sole_replica {
                 let forget = shard::Event::AllowCollection { upto: next, is_sole_replica };
                 self.shard_steps(node, shard, forget, Vec::new())?;
@@ -93,26 +103,20 @@ impl Cluster {
     }
 }
 
-/// Scans a shard. Returns the rows to remove now, and the position up to which the next pass may remove rows.
-fn sweep(
-    store: &DiskStore,
-    shards: &[ShardCore],
-    shard: usize,
-    now: WallMs,
-) -> Result<(Vec<(Partition, SortKey)>, Position), Violation> {
+/// Scans a shard, and returns all pages as one.
+fn sweep(seen: &LocalShards<'_>, shard: usize, now: WallMs) -> Result<SweepPage, Violation> {
     let broken =
         |error: StoreError| Violation { invariant: "a store in memory can be read", what: error.to_string() };
     let upto = Position(now.0.saturating_sub(SHARD_LIMITS.tombstone_delay_ms));
-    let seen = LocalShards { store, shards, votes: &[] };
-    let mut sweep = Sweep::new(&seen, SHARDS[shard], upto).map_err(broken)?;
-    let mut rows = Vec::new();
-    let mut next = Position(0);
+    let mut sweep = Sweep::new(seen, SHARDS[shard], upto).map_err(broken)?;
+    let mut all = SweepPage::default();
     loop {
-        let found = sweep.next_page(&seen).map_err(broken)?;
-        rows.extend(found.rows);
-        next = next.max(found.next);
+        let found = sweep.next_page(seen).map_err(broken)?;
+        all.rows.extend(found.rows);
+        all.next = all.next.max(found.next);
+        all.overdue = all.overdue.max(found.overdue);
         if found.is_last {
-            return Ok((rows, next));
+            return Ok(all);
         }
     }
 }
