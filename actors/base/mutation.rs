@@ -166,8 +166,6 @@ mutations! {
     ContextTakenForState,
     /// A tombstone is dropped although the shard clock does not cover its whole context.
     UnknownTombstoneDropped,
-    /// A shard is removed once the newest layout version does not name this node, while an older one still does.
-    ShardDroppedBeforeRetirement,
     /// Recovery skips the newest journal record.
     ReplayStopsOneRecordEarly,
     /// Recovery only syncs the journal, although a sync skips pages whose earlier sync has failed.
@@ -266,6 +264,10 @@ mutations! {
     RegisterNotCopied,
     /// A shard clock covers the conditional writes that a single other replica knows to be finished.
     RegisterCoveredByOneRound,
+    /// A shard clock covers conditional writes after comparisons with less than a majority.
+    RegisterCoveredByAMinority,
+    /// A write does not record the single dot that its token covers, unless the item holds it.
+    OverwrittenDotForgotten,
     /// The refusal of a request with an id is not recorded, so a late copy of the request may take effect.
     RefusalNotRecorded,
     /// A leader looks for recorded outcomes only at its own replica.
@@ -375,7 +377,7 @@ impl Mutation {
         Mutation::UnknownTombstoneDropped,
         Mutation::StateSentStripped,
         Mutation::RecoveringReplicaVotes,
-        Mutation::ShardDroppedBeforeRetirement,
+        Mutation::ShardDroppedBeforeTheVersionRetired,
     ];
 
     /// The mutations that the data loss simulator detects.
