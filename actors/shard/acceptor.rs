@@ -122,7 +122,7 @@ pub struct RegisterPromise {
     pub clock: Context,
     /// What it knows about the first ids of the request, again as many as fit and at least one.
     pub outcomes: Vec<KnownOutcome>,
-    /// Whether a range of the request may have a value here under a key that the leader has not listed.
+    /// Whether a range of the request may have a value, here or at a third replica, that the leader has not listed.
     pub has_unlisted_keys: bool,
 }
 

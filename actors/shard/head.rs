@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
-use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{HEAD_SCAN_COST_MAX, ITEM_COST, SORT_KEY_BYTES_MAX};
+use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::Item;
 use troupe_store::Snapshot;
 use troupe_store::range::KeyRange;
@@ -15,6 +16,8 @@ pub struct RangeHead {
     pub partition: PartitionHash,
     pub range: KeyRange,
     pub keys: BTreeSet<SortKey>,
+    /// The result of [`HeadScan::values`] there.
+    pub omitted: u64,
 }
 
 /// Scans ranges of one snapshot, which share the limit [`HEAD_SCAN_COST_MAX`].
@@ -39,39 +42,48 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
         HeadScan { snapshot, cost: 0 }
     }
 
-    /// Visits the items that have a value, expired or not, until `visit` breaks. `None` if a row cannot be read, or the
-    /// limit is reached first.
+    /// Visits the items that have a value, expired or not, until `visit` breaks. Returns the sum of the state hashes of the
+    /// tombstones between them that plain writes have left, which a majority may lack. `None` if a row cannot be read, or
+    /// the limit is reached first.
     pub fn values(
         &mut self,
         partition: PartitionHash,
         range: &KeyRange,
         mut visit: impl FnMut(SortKey, Item<'s>) -> ControlFlow<()>,
-    ) -> Option<()> {
+    ) -> Option<u64> {
         let cost = &mut self.cost;
+        let mut omitted = 0_u64;
         let mut has_failed = false;
         let scanned = self.snapshot.scan_items_skipping_runs(partition, range, &mut |key, row| {
             let item = row.ok().map(|row| row.item).filter(|_| *cost <= HEAD_SCAN_COST_MAX);
             *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
-            if item.as_ref().is_some_and(Item::is_tombstone) {
+            if let Some(tombstone) = item.as_ref().filter(|item| item.is_tombstone()) {
+                if tombstone.siblings().any(|(dot, _)| dot.writer != WriterId::REGISTER) {
+                    omitted = omitted.wrapping_add(tombstone.state_hash());
+                }
                 return ControlFlow::Continue(());
             }
             let found = SortKey::new(key).ok().zip(item);
             has_failed = found.is_none();
             found.map_or(ControlFlow::Break(()), |(key, item)| visit(key, item))
         });
-        scanned.ok().filter(|()| !has_failed)
+        (scanned.is_ok() && !has_failed).then_some(omitted)
     }
 
-    /// The items within `heads` that have a value here and are not listed. `None` as for [`HeadScan::values`].
+    /// The items within `heads` that have a value here and are not listed. `None` if the scan fails, or passes
+    /// other tombstones than the leader's.
     pub fn unlisted(mut self, heads: &[RangeHead]) -> Option<Vec<ItemKey>> {
         let mut unlisted = Vec::new();
-        for RangeHead { partition, range, keys } in heads {
-            self.values(*partition, range, |sort_key, _| {
+        for RangeHead { partition, range, keys, omitted } in heads {
+            let own = self.values(*partition, range, |sort_key, _| {
                 if !keys.contains(&sort_key) {
                     unlisted.push(ItemKey { partition: *partition, sort_key });
                 }
                 ControlFlow::Continue(())
             })?;
+            if own != *omitted && !is_on(Mutation::OmittedTombstonesNotCompared) {
+                return None;
+            }
         }
         Some(unlisted)
     }

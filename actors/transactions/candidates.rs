@@ -31,8 +31,8 @@ pub struct TakeCandidates {
     has_more: bool,
     /// The time of the newest proposal whose keys are included.
     finished: u64,
-    /// Whether only the leader's replica was read.
-    is_local: bool,
+    /// [`RangeHead::omitted`], if only the leader's replica was read.
+    omitted: Option<u64>,
 }
 
 impl TakeCandidates {
@@ -46,7 +46,7 @@ impl TakeCandidates {
             keys: VecDeque::new(),
             has_more: false,
             finished,
-            is_local: false,
+            omitted: None,
         }
     }
 
@@ -60,8 +60,8 @@ impl TakeCandidates {
     }
 
     /// Like [`TakeCandidates::add_read`], for a read of the leader's replica alone.
-    pub fn add_local(&mut self, keys: &[SortKey], has_more: bool) {
-        self.is_local = true;
+    pub fn add_local(&mut self, keys: &[SortKey], has_more: bool, omitted: u64) {
+        self.omitted = Some(omitted);
         self.add_read(keys, has_more);
     }
 
@@ -75,7 +75,7 @@ impl TakeCandidates {
     ) -> Option<TakeCandidates> {
         let mut keys = Vec::new();
         let mut are_offered = true;
-        scan.values(self.partition, &self.covered, |key, mut item| {
+        let omitted = scan.values(self.partition, &self.covered, |key, mut item| {
             item.expire(now);
             are_offered = self.kind.offers(key.as_str()) && !item.is_tombstone();
             keys.push(key);
@@ -85,13 +85,14 @@ impl TakeCandidates {
                 ControlFlow::Break(())
             }
         })?;
-        self.add_local(&keys, keys.len() == wanted && wanted > 0);
+        self.add_local(&keys, keys.len() == wanted && wanted > 0, omitted);
         (are_offered && keys.len() <= wanted).then_some(self)
     }
 
     /// What the other replicas have to check, if anything.
     pub(super) fn head(&self) -> Option<RangeHead> {
-        (self.is_local && !is_on(Mutation::TakeTrustsTheLeadersKeys)).then(|| RangeHead {
+        self.omitted.filter(|_| !is_on(Mutation::TakeTrustsTheLeadersKeys)).map(|omitted| RangeHead {
+            omitted,
             partition: self.partition,
             range: self.covered.clone(),
             keys: self.keys.iter().cloned().collect(),
@@ -124,7 +125,7 @@ impl TakeCandidates {
 
     /// Whether they include the keys of all proposals up to the time `finished`, and those of the other replicas.
     pub(super) fn are_current(&self, finished: u64, others_have_more: bool) -> bool {
-        self.finished >= finished && !(self.is_local && others_have_more)
+        self.finished >= finished && !(self.omitted.is_some() && others_have_more)
     }
 
     /// Notes that a transaction has left a value in an item.

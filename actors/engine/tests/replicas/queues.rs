@@ -14,10 +14,12 @@ use troupe_base::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Value};
 use troupe_quorum::message::transaction::{TakeKind, TakeQuery, TransactionBody};
-use troupe_shard::{Condition, ShardLimits, WriteError};
+use troupe_quorum::range_read::tombstone;
+use troupe_shard::{Condition, ShardLimits, WriteError, WritePlan};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, with_paused_time};
+use troupe_test_engines::{Cluster, partition, with_paused_time};
 use troupe_test_kit::effort::tried;
+use troupe_test_kit::layouts::held_by;
 
 /// The seeds of each condition, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 3;
@@ -319,4 +321,40 @@ fn a_leader_that_stops_finishes_what_it_has_begun_and_sends_the_rest_to_the_next
         };
         join(create("before"), stop).await.0.expect("the stop waits for it");
     });
+}
+
+/// Regression: the leader and the replica that checked its candidates had a tombstone and no row. The take found nothing,
+/// and a read at the replica without a row and at the third one then returned the item.
+#[test]
+fn an_item_that_a_take_has_reported_as_gone_stays_gone() {
+    let comes_back = |mutation, deleter: usize, range: KeyRange| {
+        simulate(3, mutation, async move |cluster| {
+            let leaders = cluster.leaders();
+            let deleting = &cluster.nodes[leaders[deleter]];
+            cluster.sever(leaders[1 - deleter]);
+            cluster.write(leaders[2], "job", Context::empty(), "work").await.expect("a quorum is up");
+            cluster.reconnect(leaders[1 - deleter]);
+            cluster.sever(leaders[2]);
+            let item = cluster.held_of(leaders[deleter], "pk", "job");
+            let write = tombstone(&partition("pk"), "job", &item).expect("the key is short");
+            let alone = WritePlan::new(held_by(&[deleting.id]));
+            deleting
+                .shards
+                .write(write.partition.shard(), vec![write].into(), alone)
+                .await
+                .expect("it is up");
+            let query = TakeQuery { kind: TakeKind::Delete(range), items_max: 1, will_wait: false };
+            let take = transaction(TransactionBody::Take(query)).into();
+            assert_eq!(cluster.nodes[leaders[0]].replicas.transact(take).await, Ok(vec![]));
+            cluster.reconnect(leaders[2]);
+            cluster.sever(leaders[deleter]);
+            cluster.values(leaders[2], "job").await.expect("a quorum is up") == ["work"]
+        })
+    };
+    let mut single = KeyRange::prefix("job");
+    single.end_at("job");
+    for (deleter, range) in [(0, single), (1, KeyRange::all())] {
+        assert!(!comes_back(None, deleter, range.clone()));
+        assert!(comes_back(Some(Mutation::OmittedTombstonesNotCompared), deleter, range));
+    }
 }

@@ -257,8 +257,11 @@ impl Node {
         let kind = TakeKind::Delete(KeyRange::prefix(SORT_KEYS[ITEM]));
         let mut candidates =
             TakeCandidates::new(PARTITION.hash, kind.clone(), NOW, self.term.finished_time());
-        candidates
-            .add_local(&Vec::from_iter((!self.rows[ITEM].is_tombstone()).then(|| sort_key(ITEM))), false);
+        candidates.add_local(
+            &Vec::from_iter((!self.rows[ITEM].is_tombstone()).then(|| sort_key(ITEM))),
+            false,
+            0,
+        );
         let transaction = Arc::new(Transaction {
             partition: PARTITION.clone(),
             once: Some(Idempotency { id: ID, fingerprint: [0; 8] }),
