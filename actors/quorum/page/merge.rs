@@ -99,6 +99,15 @@ pub struct MergedPage<'a> {
     pub clock: Context,
 }
 
+impl MergedPage<'_> {
+    /// Whether it ends early, and has fewer values than deletions that a replica has missed.
+    pub(crate) fn is_mostly_deleted(&self) -> bool {
+        let missed = self.repairs.iter().filter(|(_, item)| item.is_tombstone()).count();
+        self.page.upto.is_some()
+            && missed > self.page.items.iter().filter(|(_, item)| !item.is_tombstone()).count()
+    }
+}
+
 /// Merges into one replica's page the other replicas' states of the keys that differ. All pages include tombstones.
 pub fn merge_differences<'a>(
     states: ReplicaPage<'a>,

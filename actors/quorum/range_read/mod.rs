@@ -200,7 +200,7 @@ fn read_snapshot(
 }
 
 /// The pages of the nearest replicas: as many as must hold them or as are `wanted`, or at least a read quorum. A replica
-/// that fails is replaced by the next one. Also returns the replicas that were read.
+/// that fails is replaced by the next one, and so is one that lags by many deletions. Also returns the replicas that were read.
 async fn quorum_pages(
     router: &Router,
     layout: &Layout,
@@ -214,11 +214,22 @@ async fn quorum_pages(
         RepairTime::BeforeAnswer => layout.read_set(partition.shard()).repair_quorum.max(quorum),
         RepairTime::Background => quorum,
     });
+    let mut may_replace = !request.queries.iter().any(|query| query.with_tombstones);
     while nodes.len() >= quorum.max(1) {
         let (asked, spare) = nodes.split_at(wanted.min(nodes.len()));
         match merged_pages(router, asked, request, false).await {
             Ok(merged) => {
                 let repair = PageRepair::start(router, partition, &merged.pages, asked, &merged.hashes);
+                // Two replicas that have the deletions skip them at once. With this one they are passed page by page.
+                if !spare.is_empty()
+                    && merged.pages.iter().any(MergedPage::is_mostly_deleted)
+                    && std::mem::take(&mut may_replace)
+                {
+                    let lagging: Vec<_> =
+                        asked.iter().copied().filter(|node| !repair.holders.contains(node)).collect();
+                    nodes.sort_by_key(|node| lagging.contains(node));
+                    continue;
+                }
                 let is_readable = match repair_time {
                     RepairTime::BeforeAnswer => repair.finish(layout, spare).await,
                     RepairTime::Background => true,

@@ -1,11 +1,12 @@
 //! Changes of the leader on slow disks and long links, in paused time.
 
 use crate::conditional::{Leading, operation};
-use crate::queues::{GAP_MAX, simulate};
+use crate::queues::{GAP_MAX, simulate, take};
 use futures_util::future::{join, join_all};
 use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use troupe_causality::{Context, Value};
 use troupe_quorum::message::Message;
 use troupe_quorum::message::transaction::{ItemAction, RequestOutcome};
 use troupe_shard::{Lineage, ProposalId, RegisterBallot, RegisterRequest, WriteError};
@@ -193,4 +194,38 @@ fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
         assert_eq!(verdict.as_deref(), Ok(&[1, 0][..]), "it is finished");
         assert_eq!(cluster.nodes[third].shards.register(shard).promised, ballot);
     });
+}
+
+/// Regression: takes walked page by page through the jobs that the replica still held, as the leader or as its nearest peer.
+#[test]
+fn a_replica_that_has_missed_many_takes_does_not_hold_up_the_next() {
+    const MISSED: usize = 3_000;
+    for away in 0..tried(2, 1) {
+        simulate(3, None, async move |cluster| {
+            let leaders = cluster.leaders();
+            let key = |number: usize| format!("job {number:05}");
+            let set_all = async |value: Value<'static>| {
+                for first in (0..MISSED).step_by(500) {
+                    let set = |number| operation(&key(number), Some(ItemAction::Set(value.clone())));
+                    let operations = (first..first + 500).map(set).collect();
+                    cluster.decide(leaders[2], operations).await.expect("a majority is up");
+                }
+            };
+            set_all(Value::Bytes(b"done"[..].into())).await;
+            cluster.write(leaders[2], &key(MISSED), Context::empty(), "next").await.expect("all are up");
+            sleep(Duration::from_secs(1)).await;
+            cluster.sever(leaders[away]);
+            set_all(Value::Tombstone).await;
+            cluster.reconnect(leaders[away]);
+            cluster.network.measure_delays();
+            for (from, to) in (0..3).flat_map(|from| (0..3).map(move |to| (from, to))) {
+                let delay = Duration::from_millis(if from == 2 || to == 2 { 101 } else { 100 });
+                cluster.network.delay(cluster.nodes[leaders[from]].id, cluster.nodes[leaders[to]].id, delay);
+            }
+            let began = Instant::now();
+            assert_eq!(take(&cluster, leaders[2]).await, Ok(vec!["next".to_owned()]));
+            println!("{away}: {:?}", began.elapsed());
+            assert!(began.elapsed() <= GAP_MAX, "{:?}", began.elapsed());
+        });
+    }
 }
