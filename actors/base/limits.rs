@@ -1107,8 +1107,8 @@ pub const DIAL_HEAD_START_MS: u64 = 250;
 /// another node was found there. With the dial itself it stays below the 30 s within which a link is back.
 pub const DIAL_RECHECK_MS: u64 = 20_000;
 
-/// Milliseconds that the redundant one of two simultaneously dialed links stays open, so that its in-flight requests
-/// finish, plus [`LINK_ROUND_TRIPS`]. Requests still unanswered then fail as on any lost link.
+/// Milliseconds for which the redundant one of two simultaneously dialed links serves new requests, because the peer may not
+/// have the other one yet. Later ones are refused, so a distant peer loses no outcome.
 pub const RETIRED_LINK_MS: u64 = 2000;
 
 /// Milliseconds that the node with the larger id waits before it redials, so that a pair seldom opens two connections

@@ -9,7 +9,7 @@
 //! the peer sends a hello.
 //!
 //! If both sides dial at once, each independently keeps the link that the node with the smaller id dialed. The other
-//! link gets no new messages, and stays open briefly for those in flight. A newer process of a peer replaces the links
+//! link gets no new messages, and stays open for those under way. A newer process of a peer replaces the links
 //! of its older one. If the older one is still running, the node was copied: see [`PeerProcess`].
 
 use super::hello::{Goodbye, Hello};

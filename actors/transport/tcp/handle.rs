@@ -110,8 +110,7 @@ impl LinkHandle {
         self.has_ended.load(Ordering::Acquire)
     }
 
-    /// Ends the link after a grace period for messages in flight, because another link between the same processes is
-    /// kept.
+    /// Ends the link once its requests are answered, because another link between the same processes is kept.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::Release);
         self.waker.wake();

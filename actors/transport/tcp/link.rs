@@ -64,9 +64,10 @@ pub(super) struct LinkTask {
     tick: Pin<Box<Sleep>>,
     /// The number of the newest liveness probe, and the number of the ping that carries it.
     probe: (u64, u64),
-    /// When the link ends, if it is retired in favour of another.
+    /// From when the link serves no new request, if it is retired in favour of another.
     retires: Option<Instant>,
-    has_said_goodbye: bool,
+    /// Until when the peer may close the link, once this side has said goodbye.
+    closes: Option<Instant>,
     has_named_cluster: bool,
     /// Bytes of frames that the peer's published state does not count yet.
     sent_bytes: u64,
@@ -81,7 +82,8 @@ impl Future for LinkTask {
         this.handle.wake_later(cx);
         match this.run_once(cx) {
             Ok(()) => Poll::Pending,
-            Err(_) if this.has_said_goodbye => Poll::Ready(LinkEnd::Stopping),
+            Err(_) if this.retires.is_some() => Poll::Ready(LinkEnd::Replaced),
+            Err(_) if this.closes.is_some() => Poll::Ready(LinkEnd::Stopping),
             Err(ended) => Poll::Ready(ended),
         }
     }
@@ -115,7 +117,7 @@ impl LinkTask {
             tick: Box::pin(tokio::time::sleep_until(Instant::now())),
             probe: (0, 0),
             retires: None,
-            has_said_goodbye: false,
+            closes: None,
             has_named_cluster: false,
             sent_bytes: 0,
             received_bytes: 0,
@@ -140,14 +142,23 @@ impl LinkTask {
         self.write(cx)?;
         // The goodbye is short, and would overtake the pieces of a long answer.
         let is_done = || self.serving.is_empty() && self.unsent.is_empty() && self.handle.outbox().is_empty();
-        if self.hub.is_stopping() && is_done() && !std::mem::replace(&mut self.has_said_goodbye, true) {
+        if self.is_closing()
+            && self.closes.is_none()
+            && is_done()
+            && (self.hub.is_stopping() || !self.connection()?.pending().is_any_waiting())
+        {
             // This tells the peer that its requests on the wire are not executed. The peer closes the link: closing a
             // socket with unread bytes here would reset it, and could discard the last answers.
             self.send(OutgoingMessage::Link(Head::Goodbye(Goodbye::Stopping)));
-            self.retires = Some(Instant::now() + Duration::from_millis(PING_INTERVAL_MS));
+            self.closes = Some(Instant::now() + Duration::from_millis(PING_INTERVAL_MS));
             self.write(cx)?;
         }
         Ok(())
+    }
+
+    /// Whether the link only finishes the requests that are under way.
+    fn is_closing(&self) -> bool {
+        self.hub.is_stopping() || self.retires.is_some_and(|at| at <= Instant::now())
     }
 
     fn is_current(&self) -> Result<(), LinkEnd> {
@@ -207,7 +218,7 @@ impl LinkTask {
                 self.hub.publish_soon();
             }
             let allowance = self.connection()?.allowance();
-            if self.retires.is_some_and(|end| end + allowance <= Instant::now()) {
+            if self.closes.is_some_and(|end| end + allowance <= Instant::now()) {
                 return Err(LinkEnd::Replaced);
             }
             self.report_bytes();
@@ -286,7 +297,7 @@ impl LinkTask {
         match effect {
             Effect::Serve { id, subsystem, body, deadline, origin } => {
                 let body_bytes = body.len();
-                let answer = match self.hub.is_stopping() {
+                let answer = match self.is_closing() {
                     true => Err(Refusal::Stopping),
                     false => self.services.serve(self.peer, subsystem, origin, body),
                 };

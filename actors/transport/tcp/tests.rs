@@ -335,6 +335,45 @@ async fn nothing_of_an_old_link_is_served_once_a_newer_one_is_up() {
     assert!(target.served.try_recv().is_err(), "only one of the two was served");
 }
 
+/// Regression: the redundant link was closed after two seconds, with the forwarded transactions that it carried.
+#[tokio::test]
+async fn the_redundant_one_of_two_crossed_links_stays_until_its_requests_are_answered() {
+    let target = NodeUnderTest::start();
+    // The link that the smaller id has dialed is kept.
+    let number = (2..).find(|number| identity(*number).0 > identity(1).0).unwrap();
+    let (node, key) = identity(number);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    target.tcp.learn(node, &listener.local_addr().unwrap().to_string());
+    let (tcp, _) = listener.accept().await.unwrap();
+    let tls = Tls::new(node, &key).unwrap();
+    let (stream, _, session) = tls.handshake(ConnectionSide::Listener, tcp).await.unwrap();
+    let mut kept = RawPeer { stream, session, incoming: Incoming::default(), run: 2 };
+    kept.receive_until(|head| matches!(head, Head::Hello(_))).await;
+
+    let mut redundant = RawPeer::linked(&target, number).await;
+    let waiting = target.tcp.request(node, Link::Request, Subsystem::Merge, Bytes::new(), TIMEOUT);
+    let id = loop {
+        if let Head::Request { id, .. } = redundant.receive().await.unwrap() {
+            break id;
+        }
+    };
+    let hello = Hello { proof: secret().prove(ConnectionSide::Listener, &session), ..kept.hello() };
+    kept.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
+    let refused = Head::Refused { id: 1, refusal: Refusal::Stopping };
+    loop {
+        let head = redundant.receive().await.expect("the link stays");
+        if head == refused {
+            break;
+        }
+        if matches!(head, Head::Ping { .. }) {
+            redundant.send(&[(request(), b"")]).await;
+        }
+    }
+    redundant.send(&[(Head::Answer { id }, b"late")]).await;
+    assert_eq!(waiting.await, Ok("late".into()));
+    redundant.receive_until(|head| *head == Head::Goodbye(Goodbye::Stopping)).await;
+}
+
 /// A machine loses power and returns before its old connection has timed out.
 #[tokio::test]
 async fn an_unresponsive_process_is_replaced_by_the_next_one() {
