@@ -11,6 +11,7 @@
 //! | [`mutation`], [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
 //! | [`request_context`] | the request that a task works for: its id, its account and its waits |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
+//! | [`probation`] | how long a disk or a link that has failed is distrusted |
 //! | [`machine`] | the memory that the process may use |
 //! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |
 
@@ -28,6 +29,12 @@ pub mod job;
 pub mod limits;
 pub mod machine;
 pub mod mutation;
+pub mod probation;
 pub mod request_context;
 pub mod wake;
 pub mod whole_file;
+
+/// Locks a mutex, also after a panic of its last holder.
+pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

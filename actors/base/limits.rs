@@ -337,9 +337,21 @@ pub const CONDITIONAL_PAUSES_IN_DOUBT_MAX: usize = 12;
 /// others have decided writes after it. Then: 503, outcome unknown.
 pub const LINEAGE_LEADERS_MAX: usize = 4;
 
-/// Milliseconds that a lane may take for a commit before its node steps down as a leader. Stepping down without need
-/// costs a ballot and no request.
+/// Milliseconds that a lane may take for one commit, or for slow ones in a row, before its disk has failed. Stepping down
+/// without need costs a ballot and no request.
 pub const STALLED_AFTER_MS: u64 = 1000;
+
+/// Milliseconds from which a commit is slow. A transaction waits for some eight at its leader, far less than the promised 5 s.
+pub const SLOW_COMMIT_MS: u64 = 250;
+
+/// A replica leads last if its commits take that much longer than this many of a majority's. Equal disks differ less.
+pub const SLOW_COMMIT_FACTOR: u64 = 3;
+
+/// The first and the longest probation, in seconds. The first one outlasts the next loss of a link.
+pub const PROBATION_S: [u64; 2] = [10, 600];
+
+/// Bytes with which a node tries whether a link carries large packets: more than a packet of Ethernet holds.
+pub const LARGE_PACKET_BYTES: usize = 1500;
 
 /// Milliseconds that a lane may take for a commit before a sole replica holds conditional writes back until its end. A
 /// write in the lane cannot be withdrawn. Holding one back without need delays it by one commit.

@@ -318,6 +318,8 @@ mutations! {
     AbandonedRequestEvaluated,
     /// A leader whose disk has stalled keeps its requests.
     StalledLeaderStays,
+    /// A disk or a link is trusted again as soon as it works.
+    FailuresForgotten,
     /// A take does not check whether its candidates still have a value.
     TakeTrustsItsCandidates,
     /// A take misses the items that transactions have written since its candidates were read.

@@ -164,10 +164,12 @@ impl Engine {
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 
         let roles = control.clone();
+        let lane = shards.lane().clone();
         let holders = control.clone();
         let holds = Arc::new(move |shard| holders.snapshot().layout.is_holder(node, shard));
         let services = Services::default()
             .trusting(move |peer| roles.trusts(peer))
+            .committing_in(move || lane.commit_ms())
             .with(Subsystem::Control, control.service())
             .with(Subsystem::Replication, Arc::new(replica_service))
             .with(Subsystem::Membership, Arc::new(membership_service))

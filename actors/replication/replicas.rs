@@ -158,7 +158,9 @@ impl Replicas {
     pub async fn transact(&self, transaction: Arc<Transaction>) -> RequestOutcome {
         let outcome = self.operations.transactions.run(&transaction).await;
         if transaction.operations().iter().any(|operation| operation.condition.is_some()) {
-            self.router().counts().written_conditionally(outcome.as_ref().err());
+            let mut counts = self.router().counts();
+            counts.conditional_writes += 1;
+            counts.conditions_failed += u64::from(matches!(outcome, Err(WriteError::ConditionFailed(_))));
         }
         outcome
     }
@@ -470,7 +472,7 @@ impl Replicas {
 
     /// Counters since the node started.
     pub fn counts(&self) -> ReplicaCounts {
-        self.router().counts().now()
+        *self.router().counts()
     }
 
     fn writer(&self) -> Writer<'_> {

@@ -211,14 +211,11 @@ impl Inner {
                 }
                 Ok(encode(&outcome.unwrap_or(Err(WITHDRAWN))))
             }
-            Message::Probe { leader } => {
-                if leader != self.router.node() {
-                    self.router
-                        .ask(leader, &Message::Probe { leader })
-                        .await
-                        .map_err(|_| Refusal::NotServed)?;
+            Message::Probe { leader, padding } => {
+                if leader != self.router.node() && !self.router.reaches(leader).await {
+                    return Err(Refusal::NotServed);
                 }
-                self.router.calls().serve(async { Vec::new() }).await
+                self.router.calls().serve(async { padding.into() }).await
             }
             Message::Withdraw { .. } | Message::Unsubscribe { .. } | Message::Signal { .. } => {
                 Err(Refusal::NotServed)

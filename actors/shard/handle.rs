@@ -30,9 +30,7 @@ use tokio::time::timeout;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
-use troupe_base::limits::{
-    ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, STALLED_AFTER_MS, WATERMARK_STEP_MS, WRITE_TIMEOUT_S,
-};
+use troupe_base::limits::{ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
 use troupe_base::request_context::TimedWrite;
 use troupe_causality::{Context, SeenMarker};
 use troupe_control::layout::Layout;
@@ -526,11 +524,6 @@ impl Shards {
         let timing = TimedWrite::begin();
         let request = |answer| ShardRequest::Decided { states, acceptors, layout, timing, answer };
         self.commit(shard, request).await.map(drop)
-    }
-
-    /// Whether the lane has not answered for [`STALLED_AFTER_MS`].
-    pub fn is_stalled(&self) -> bool {
-        self.lane().unanswered_for() >= Duration::from_millis(STALLED_AFTER_MS)
     }
 
     /// The lane that commits the writes of all shards.

@@ -3,7 +3,7 @@
 //! A shard cannot interrupt a write, and the lane and the other replicas take writes of many accounts in one message. So
 //! users' batches wait here, in a fair order, and the queues behind stay short. A key's own credentials never wait here.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 use troupe_base::account::{Account, FairPermit, FairSemaphore};
@@ -12,6 +12,7 @@ use troupe_base::limits::{
     ADMISSION_TIMEOUT_S, ADMITTED_COST_MAX, ITEM_COST, LARGE_WRITE_COST_MIN, LARGE_WRITE_COST_PER_MS,
     LARGE_WRITE_QUIET_MS, PART_COST, SMALL_WRITE_COST_MAX,
 };
+use troupe_base::lock;
 use troupe_shard::{BatchPart, ItemWrite};
 
 /// The users' writes that run at one node.
@@ -81,7 +82,7 @@ impl WriteAdmission {
     /// Leaves the shards to small requests between two large writes. A fair order is not enough: a client that sends one
     /// request after the other would find a large write running each time.
     async fn pace(&self, requests: impl Fn() -> u64) {
-        let until = *self.next_large.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = *lock(&self.next_large);
         let mut seen = None;
         while let Some(until) = until.filter(|until| now() < *until)
             && seen.replace(requests()) != seen
@@ -94,7 +95,7 @@ impl WriteAdmission {
 impl Drop for AdmittedWrite {
     fn drop(&mut self) {
         if let Some((next_large, pause)) = &self.pause {
-            *next_large.lock().unwrap_or_else(PoisonError::into_inner) = Some(now() + *pause);
+            *lock(next_large) = Some(now() + *pause);
         }
     }
 }

@@ -15,13 +15,14 @@
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{COORDINATE_TIMEOUT_S, PAGE_BYTES_MAX};
+use troupe_base::lock;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_control::layout::Layout;
 use troupe_quorum::message::transaction::{ItemOperation, RequestOutcome, Transaction, TransactionBody};
@@ -208,7 +209,7 @@ impl BatchGate {
 
     /// Without the holds that have expired.
     fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         state.holds.retain(|_, expires| now() < *expires);
         state
     }

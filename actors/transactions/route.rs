@@ -13,7 +13,6 @@ use troupe_base::limits::{
     COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, LEADER_RESTARTS_MAX, STALL_WAIT_S, STALLED_AFTER_MS,
     TRANSACTION_ADMISSION_MS, WRITE_TIMEOUT_S,
 };
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_base::request_context::{RequestOrigin, current_account};
 use troupe_control::layout::Layout;
 use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, Transaction, TransactionBody};
@@ -22,7 +21,7 @@ use troupe_quorum::router::Router;
 use troupe_quorum::write::core::{Coordination, Effect, WriteAttempt, write_plan};
 use troupe_quorum::write::has_write_quorum;
 use troupe_shard::{BatchPart, UnknownCause, WriteError};
-use troupe_transport::{Link, RequestError, Subsystem, wait_for_peers};
+use troupe_transport::{RequestError, wait_for_peers};
 
 /// The transactions of one node. Dropping one of its futures withdraws a transaction that is not proposed yet.
 pub struct Transactions {
@@ -91,7 +90,7 @@ impl Transactions {
         }
     }
 
-    /// Decides a transaction with this node as its leader. If its disk has stalled, it refuses with
+    /// Decides a transaction with this node as its leader. If it is [unfit](Router::is_unfit), it refuses with
     /// [`WriteError::Overloaded`], unless it `waits_for_disk`.
     async fn run_here(
         &self,
@@ -109,9 +108,9 @@ impl Transactions {
             // A write that is handed to a stalled lane could take effect long after its client has gone. A sole replica
             // cannot hand it over to another leader, so it does not wait to be sure of the stall.
             let late_ms = if router.is_sole(layout, shard) { LATE_COMMIT_MS } else { STALLED_AFTER_MS };
-            let answered = router.shards().lane().wait_if_late(Duration::from_millis(late_ms));
+            let answered = router.shards().lane().wait_if_late(late_ms);
             timeout(Duration::from_secs(STALL_WAIT_S), answered).await.map_err(|_| WriteError::Overloaded)?;
-        } else if router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays) {
+        } else if router.is_unfit(shard) {
             return Err(WriteError::Overloaded);
         }
         let decided = async {
@@ -179,8 +178,9 @@ impl Transactions {
                     WriteAttempt::Remote(Err(WriteError::NoCoordinator))
                 }
                 Effect::Answer(outcome) => {
-                    router.counts().written(&outcome);
-                    return outcome.map(|()| results);
+                    return outcome
+                        .map(|()| results)
+                        .inspect_err(|error| router.counts().write_failed(error));
                 }
             };
             // A leader answers this when it steps down for one that comes before it.
@@ -206,17 +206,14 @@ impl Transactions {
         transaction: &Transaction,
         waits_for_disk: bool,
     ) -> Result<RequestOutcome, RequestError> {
-        let peers = self.router.peers();
         let node = relay.unwrap_or(leader);
         let relay_to = relay.map(|_| leader);
-        let call = self.router.calls().begin(peers, node);
+        let call = self.router.calls().begin(self.router.peers(), node);
         let version = layout.version().number;
         let transaction = WireTransaction::of(transaction);
-        let body =
-            Message::Transact { version, call: call.number, waits_for_disk, relay_to, transaction }.encode();
-        let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
+        let message = Message::Transact { version, call: call.number, waits_for_disk, relay_to, transaction };
         let answer =
-            peers.request(node, Link::Request, Subsystem::Replication, body.into(), deadline).await?;
+            self.router.ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S)).await?;
         call.answered();
         Ok(decode(&answer).unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote))))
     }

@@ -3,7 +3,7 @@
 use crate::apply::LeaderTime;
 use crate::backlog::{Backlog, BacklogEntry};
 use crate::candidates::TakeCandidates;
-use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
+use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
 use crate::group::{QueuedTransaction, list_candidates};
 use crate::outcomes::{OutcomeBudget, OutcomeReservation};
 use futures_util::StreamExt;
@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -26,7 +26,7 @@ use troupe_base::limits::{
     REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS, STALLED_AFTER_MS, TAKEOVER_MS_MAX, TAKEOVER_PHASES,
     VOTE_WAIT_MS,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::lock;
 use troupe_base::request_context::{CorrelationIds, RequestContext, RequestOrigin};
 use troupe_control::layout::Layout;
 use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, Transaction};
@@ -37,7 +37,6 @@ use troupe_shard::{
     Proposal, ProposalId, Quota, Register, RegisterReply, RegisterRequest, UnknownCause, Verdict, WriteError,
 };
 use troupe_store::segments::SegmentSet;
-use troupe_transport::{Link, Subsystem};
 
 /// The queues of the shards that this node leads. Clones share them.
 #[derive(Clone)]
@@ -231,10 +230,6 @@ impl LeaderQueues {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Settles the open proposal of a register for the node `from`. This node leads only if no better leader can, because it
 /// would interrupt that one. `None` if it cannot either. With an empty register, it only finishes whatever is open.
 pub async fn settle(
@@ -246,8 +241,12 @@ pub async fn settle(
 ) -> Option<Verdict> {
     let layout = router.layout();
     let version = layout.version().number;
-    let before = router.leaders(&layout, shard).into_iter().take_while(|node| *node != router.node());
-    let better = before.filter(|node| *node != from).collect();
+    let is_other = |node: &NodeId| *node != router.node();
+    // Nodes may rank each other differently. A proposal that only moves forward in the layout's order makes no circle.
+    let is_forward =
+        |node| !is_other(&from) || layout.leaders(shard).take_while(is_other).any(|other| other == node);
+    let before = router.leaders(&layout, shard).into_iter().take_while(is_other);
+    let better = before.filter(|node| *node != from && is_forward(*node)).collect();
     drop(layout);
     let pace = queues.of(shard).pace;
     if let Some(verdict) = settle_at(router, better, version, shard, pace, &register).await {
@@ -355,7 +354,7 @@ impl Leader {
                 }
             }
             let shards = self.router.shards();
-            if shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX && !shards.is_stalled() {
+            if shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX && !shards.lane().is_stalled() {
                 // A failure leaves the proposal to `finish_idle_proposals`.
                 let _ = self.decide(&[], None).await;
             }
@@ -414,10 +413,10 @@ impl Leader {
         Some(LeaderWork::Group(group))
     }
 
-    /// If the disk has stalled or a better leader has returned, refuses the queued work that another replica can do, and
+    /// If this node is unfit or a better leader has returned, refuses the queued work that another replica can do, and
     /// returns that as an event.
     fn step_down_if_needed(&self) -> Option<Event> {
-        if self.router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays) {
+        if self.router.is_unfit(self.shard) {
             self.queues.of(self.shard).step_down(&WriteError::Overloaded, |client| !client.waits_for_disk);
             return Some(Event::Stalled);
         }
@@ -624,7 +623,15 @@ fn carry_out<'r>(
                 Event::Replied { phase, node, reply }
             })
         }
-        Effect::Ask { phase, node, request } => ask(router, layout, shard, phase, node, request),
+        Effect::Ask { phase, node, request } => {
+            let message = Message::Register { version: layout.version().number, shard, request };
+            let answer = router.ask_within(node, &message, Duration::from_secs(REGISTER_TIMEOUT_S));
+            Box::pin(async move {
+                let answer = answer.await.ok().and_then(|body| RegisterAnswer::decode(&body).ok());
+                let reply = answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0);
+                Event::Replied { phase, node, reply }
+            })
+        }
         Effect::Store(phase, states, acceptors) => {
             let stored = router.shards().store_decided(shard, states, acceptors, layout.clone());
             Box::pin(async move { Event::Stored(phase, stored.await) })
@@ -670,9 +677,8 @@ async fn settle_at(
 ) -> Option<Verdict> {
     let deadline = Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(2 * pace.takeover_ms());
     for node in nodes.into_iter().filter(|node| router.relay_to(*node).is_none()) {
-        let body = Message::Settle { version, shard, register: Box::new(register.clone()) }.encode();
-        let answer =
-            router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
+        let settle = Message::Settle { version, shard, register: Box::new(register.clone()) };
+        let answer = router.ask_within(node, &settle, deadline);
         if let Some(verdict) = answer.await.ok().and_then(|answer| decode(&answer).ok()?) {
             return Some(verdict);
         }
@@ -689,25 +695,6 @@ impl Drop for Leader {
             queue.term = Some(LeaderTerm::default());
         }
     }
-}
-
-/// Sends a request to another node's replica. It is on its way when this returns.
-fn ask<'r>(
-    router: &'r Router,
-    layout: &Layout,
-    shard: ShardIndex,
-    phase: PhaseId,
-    node: NodeId,
-    request: RegisterRequest,
-) -> BoxFuture<'r, Event> {
-    let body = Message::Register { version: layout.version().number, shard, request }.encode();
-    let deadline = Duration::from_secs(REGISTER_TIMEOUT_S);
-    let answer = router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
-    Box::pin(async move {
-        let answer = answer.await.ok().and_then(|body| RegisterAnswer::decode(&body).ok());
-        let reply = answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0);
-        Event::Replied { phase, node, reply }
-    })
 }
 
 /// Finishes the proposals that stay open at this node: those of a leader that has failed, and each last one before a

@@ -7,7 +7,7 @@
 use crate::shell::{self, LeaderQueues};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard, oneshot};
 use tokio::time::timeout;
@@ -16,6 +16,7 @@ use troupe_base::ids::{Partition, SortKey};
 use troupe_base::limits::{
     CONDITIONAL_QUEUE_MAX, TAKE_ATTEMPTS_MAX, TAKE_ITEMS_MAX, TAKE_PAUSE_MS, TAKE_SEARCH_TIMEOUT_S,
 };
+use troupe_base::lock;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_causality::Item;
 use troupe_quorum::message::WireWatched;
@@ -124,7 +125,7 @@ impl TakeQueues {
         waits_for_disk: bool,
     ) -> Result<oneshot::Receiver<RequestOutcome>, WriteError> {
         let source = TakeSource::new(&transaction.partition, &query.kind);
-        let mut lines = self.lines();
+        let mut lines = lock(&self.0);
         let line = lines.entry(source.key()).or_insert_with(|| {
             let task = self.clone().serve(Arc::clone(router), leaders.clone(), source);
             router.shards().spawn_beside(transaction.partition.shard(), task);
@@ -184,7 +185,7 @@ impl TakeQueues {
 
     /// Adds waiting takes to `batch`, and returns how many items they want. If there is no take, the task has to end.
     fn fill(&self, key: &SourceKey, batch: &mut Vec<WaitingTake>) -> Option<usize> {
-        let mut lines = self.lines();
+        let mut lines = lock(&self.0);
         let line = lines.get_mut(key)?;
         line.retain(|take| !take.answer.is_closed());
         batch.extend(line.drain(..line.len().min(TAKE_ITEMS_MAX - batch.len())));
@@ -194,10 +195,6 @@ impl TakeQueues {
         };
         first.attempts += 1;
         Some(batch.iter().map(|take| take.items_max).sum::<usize>().min(TAKE_ITEMS_MAX))
-    }
-
-    fn lines(&self) -> MutexGuard<'_, BTreeMap<SourceKey, VecDeque<WaitingTake>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -254,14 +251,10 @@ impl WaiterLines {
         kind: &TakeKind,
     ) -> TakeWaiter {
         let source = TakeSource::new(partition, kind);
-        let mut lines = self.lock();
+        let mut lines = lock(&self.0);
         let (waiters, line) = lines.entry(source.key()).or_default();
         *waiters += 1;
         TakeWaiter { router, leaders, lines: self.clone(), source, line: Arc::clone(line), turn: None }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SourceKey, (usize, WaiterLine)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -294,7 +287,7 @@ impl TakeWaiter {
 impl Drop for TakeWaiter {
     fn drop(&mut self) {
         let key = self.source.key();
-        let mut lines = self.lines.lock();
+        let mut lines = lock(&self.lines.0);
         match lines.get_mut(&key) {
             Some((waiters @ 2.., _)) => *waiters -= 1,
             Some(_) | None => _ = lines.remove(&key),

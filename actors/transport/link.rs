@@ -6,6 +6,7 @@ use troupe_base::limits::{
     DUPLICATES_REPORTED_MAX, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LOCATION_BYTES_MAX, PING_TIMEOUT_MS,
     TRANSFER_MS_DEFAULT,
 };
+use troupe_base::probation::Probation;
 
 /// One of the two connections to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -55,6 +56,8 @@ pub struct LinkState {
     pub is_up: bool,
     /// Whether nothing has arrived after a ping for [`troupe_base::limits::LINK_SUSPECT_MS`].
     pub is_suspected: bool,
+    /// Its failures are the losses of links to a process that kept running.
+    pub probation: Probation,
     /// Whether the link has had a backlog, for less than [`LinkTimeouts::transfer`].
     pub is_backlogged: bool,
     /// The peer's address as `host:port`. `None` if the peer connects to this node and advertises no address.
@@ -78,6 +81,11 @@ pub struct LinkState {
 }
 
 impl LinkState {
+    /// Whether the link is up, and has not been lost lately.
+    pub fn is_steady(&self, now: Instant) -> bool {
+        self.is_up && self.probation.failures(now) == 0
+    }
+
     /// What a plain timeout for a small request should add for this link: [`LINK_ROUND_TRIPS`] of its round trips.
     pub fn transit(&self) -> Duration {
         let round_trip = Duration::from_micros(self.round_trip_us.unwrap_or(0));
@@ -117,6 +125,8 @@ pub struct NodeCondition {
     pub disk: DiskState,
     /// The duplicate nodes that tried to connect to it in the last minutes.
     pub duplicates: Vec<Duplicate>,
+    /// See [`crate::Services::commit_ms`].
+    pub commit_ms: u64,
 }
 
 impl NodeCondition {

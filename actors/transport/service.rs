@@ -91,6 +91,7 @@ pub trait PeerService: Send + Sync + 'static {
 pub struct Services {
     subsystems: BTreeMap<Subsystem, Arc<dyn PeerService>>,
     trusts: Option<Arc<dyn Fn(NodeId) -> bool + Send + Sync>>,
+    commit_ms: Option<Arc<dyn Fn() -> u64 + Send + Sync>>,
 }
 
 impl Services {
@@ -106,6 +107,17 @@ impl Services {
     #[must_use]
     pub fn trusting(self, trusts: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Services {
         Services { trusts: Some(Arc::new(trusts)), ..self }
+    }
+
+    /// Sets the source of [`Services::commit_ms`].
+    #[must_use]
+    pub fn committing_in(self, commit_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Services {
+        Services { commit_ms: Some(Arc::new(commit_ms)), ..self }
+    }
+
+    /// How long the node's disk takes for a commit. Each ping reports it.
+    pub fn commit_ms(&self) -> u64 {
+        self.commit_ms.as_ref().map_or(0, |commit_ms| commit_ms())
     }
 
     pub(crate) fn trusts(&self, peer: NodeId) -> bool {

@@ -24,6 +24,9 @@ use troupe_transport::{DiskState, Goodbye};
 /// of other nodes.
 const CLOCKS_APART_MS: u64 = 60_000;
 
+/// Two outages in a row take both links to a peer twice.
+const LINK_LOSSES_REPORTED: u32 = 5;
+
 /// The base interval between updates of the log. An update may query all other nodes, so larger clusters update less
 /// often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -211,6 +214,13 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
     for (id, peer) in &peers {
         let node = label(*id, Some(peer));
         findings.extend(of_disk(peer.disk, &node).map(|finding| finding.about(id)));
+        if peer.link_losses >= LINK_LOSSES_REPORTED {
+            let text = format!(
+                "the link to {node} keeps returning and failing: check the MTU between the two, because a tunnel may \
+                 drop large packets, and whether one of them hangs"
+            );
+            findings.push(FindingKind::LinkBroken.found(text).about(id));
+        }
         let ahead_ms = peer.clock_ahead_ms.unwrap_or(0);
         if peer.state.is_up() && ahead_ms.unsigned_abs() > CLOCKS_APART_MS {
             let side = if ahead_ms > 0 { "ahead of" } else { "behind" };

@@ -203,6 +203,8 @@ pub struct PeerInfo {
     pub clock_ahead_ms: Option<i64>,
     /// The state of its disk, as it last reported.
     pub disk: DiskState,
+    /// How often its links were lost lately, although it kept running.
+    pub link_losses: u32,
     /// `None` without a link, and before its first pong.
     pub link: Option<LinkResp>,
 }

@@ -14,6 +14,7 @@ use troupe_admin::{
     VariableError, local,
 };
 use troupe_anti_entropy::CompareNow;
+use troupe_base::clock::monotonic_now;
 use troupe_base::ids::NodeId;
 use troupe_base::machine;
 use troupe_gateway::metrics::Exposition;
@@ -164,6 +165,7 @@ fn peers_seen(links: &BTreeMap<NodeId, LinkState>, membership: &Membership) -> B
             hostname: about.map(|about| about.hostname.clone()),
             clock_ahead_ms: member.and_then(|member| member.clock_ahead_ms),
             disk: link.filter(|link| link.is_up).map(|link| link.condition.disk).unwrap_or_default(),
+            link_losses: link.map_or(0, |link| link.probation.failures(monotonic_now())),
             link: link.filter(|link| link.is_up).and_then(|link| {
                 let LinkState { round_trip_us, sent_bytes, received_bytes, .. } = *link;
                 Some(LinkResp { round_trip_micros: round_trip_us?, sent_bytes, received_bytes })

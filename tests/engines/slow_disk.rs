@@ -26,11 +26,18 @@ impl Gate {
     /// Passes `group` on after a flush. What arrives meanwhile shares the next one.
     fn flush(&mut self, group: Vec<PersistAll>, context: &mut Context<Gate>) {
         self.unflushed = Some(Vec::new());
-        context.run_later(self.disk.flush.get(), |gate, context| {
-            group.into_iter().for_each(|batches| gate.lane.try_send(batches).expect("the lane runs"));
-            if let Some(next) = gate.unflushed.take().filter(|next| !next.is_empty()) {
-                gate.flush(next, context);
-            }
+        // The lane times this flush, once it has answered the one before.
+        let answered = Duration::from_millis(1);
+        let rest = self.disk.flush.get().saturating_sub(answered);
+        context.run_later(answered, move |_, context| {
+            let batches = group.iter().flat_map(|batches| &batches.0);
+            batches.for_each(|batch| batch.payload.permit.commit_begins());
+            context.run_later(rest, |gate, context| {
+                group.into_iter().for_each(|batches| gate.lane.try_send(batches).expect("the lane runs"));
+                if let Some(next) = gate.unflushed.take().filter(|next| !next.is_empty()) {
+                    gate.flush(next, context);
+                }
+            });
         });
     }
 }

@@ -51,6 +51,8 @@ pub struct Sites {
 pub struct Link {
     pub is_cut: bool,
     pub lost_percent: u8,
+    /// Larger packets are dropped, and their sender is not told.
+    pub packet_bytes_max: Option<usize>,
     pub delay: Duration,
     /// The largest extra delay. It is drawn for each packet, so that packets overtake each other.
     pub jitter: Duration,
@@ -259,7 +261,9 @@ impl Network {
     /// Whether two nodes can reach each other.
     pub fn are_linked(&self, one: usize, other: usize) -> bool {
         let links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
-        !links[one][other].is_cut && !links[other][one].is_cut
+        [links[one][other], links[other][one]]
+            .iter()
+            .all(|link| !link.is_cut && link.packet_bytes_max.is_none())
     }
 
     /// Ends the faults of all links.
@@ -339,7 +343,7 @@ impl Switch {
             return None;
         }
         let link = self.links.lock().unwrap_or_else(PoisonError::into_inner)[from][to];
-        if link.is_cut {
+        if link.is_cut || link.packet_bytes_max.is_some_and(|bytes_max| packet.len() > bytes_max) {
             return None;
         }
         let delay = self.sites.one_way(from, to) + link.delay;

@@ -8,15 +8,20 @@
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
+use troupe_base::clock::monotonic_now;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::MESSAGE_BYTES_MAX;
+use troupe_base::limits::{
+    DIAL_STAGGER_MS, LINK_SUSPECT_MS, MESSAGE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
+    PING_TIMEOUT_MS,
+};
+use troupe_base::probation::Probation;
 use troupe_base::request_context::RequestOrigin;
 use troupe_transport::{
-    Link, LinkState, NotSent, OnOutcome, Refusal, RequestError, Services, Subsystem, Transport,
-    UnknownOutcome,
+    Link, LinkState, NodeCondition, NotSent, OnOutcome, Refusal, RequestError, Services, Subsystem,
+    Transport, UnknownOutcome,
 };
 
 /// The nodes and the paths between them. Clones share the same network.
@@ -56,6 +61,8 @@ pub struct MemoryTraffic {
 struct MemoryEndpoint {
     services: Services,
     boot: u64,
+    /// The time of its commits as its last ping has reported it, and when that was.
+    pinged: (u64, Instant),
 }
 
 #[derive(Clone, Copy, Default)]
@@ -68,6 +75,10 @@ struct PathFaults {
 #[derive(Default)]
 struct MemoryLink {
     is_severed: bool,
+    packet_bytes_max: Option<usize>,
+    /// Since when a message that is too long has blocked all others, as a lost packet does in TCP.
+    blocked: Option<Instant>,
+    probation: Probation,
     /// Notified whenever the link goes down, which fails its pending requests. A `watch` channel would wake them in random order.
     went_down: Arc<Notify>,
 }
@@ -90,7 +101,7 @@ impl MemoryNetwork {
     pub fn start(&self, id: NodeId, boot: u64, services: Services) {
         self.stop(id);
         let mut inner = self.lock();
-        inner.nodes.insert(id, MemoryEndpoint { services, boot });
+        inner.nodes.insert(id, MemoryEndpoint { services, boot, pinged: (0, monotonic_now()) });
         let up = inner.linked_with(id);
         drop(inner);
         up.iter().for_each(|end| end.services.link(end.peer, true));
@@ -142,6 +153,20 @@ impl MemoryNetwork {
         self.lose(b, a);
     }
 
+    /// Puts a tunnel between two nodes. A longer message blocks their link until it times out, and then the link returns.
+    pub fn drop_above(&self, a: NodeId, b: NodeId, bytes: usize) {
+        self.lock().pair(a, b).packet_bytes_max = Some(bytes);
+    }
+
+    async fn time_out_and_return(self, a: NodeId, b: NodeId) {
+        tokio::time::sleep(Duration::from_millis(PING_INTERVAL_BUSY_MS + PING_TIMEOUT_MS)).await;
+        self.sever(a, b);
+        tokio::time::sleep(Duration::from_millis(DIAL_STAGGER_MS)).await;
+        self.lock().pair(a, b).blocked = None;
+        self.lock().pair(a, b).probation.fail(monotonic_now());
+        self.reconnect(a, b);
+    }
+
     /// Takes the link between two nodes down, and notifies both.
     pub fn sever(&self, a: NodeId, b: NodeId) {
         let mut inner = self.lock();
@@ -189,6 +214,14 @@ impl MemoryNetwork {
             tokio::time::sleep(path.delay).await;
         }
         let mut inner = self.lock();
+        let pair = inner.pair(from, to);
+        if pair.blocked.is_none() && pair.packet_bytes_max.is_some_and(|bytes_max| bytes > bytes_max) {
+            pair.blocked = Some(monotonic_now());
+            self.runtime.spawn(self.clone().time_out_and_return(from, to));
+        }
+        if pair.blocked.is_some() {
+            return None;
+        }
         let path = inner.path(from, to);
         let is_lost = path.loses_all || path.loses_next > 0;
         path.loses_next = path.loses_next.saturating_sub(1);
@@ -331,13 +364,29 @@ impl Transport for MemoryNode {
     }
 
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
-        let inner = self.network.lock();
+        let mut inner = self.network.lock();
+        let now = monotonic_now();
+        for node in inner.nodes.values_mut() {
+            if now >= node.pinged.1 + Duration::from_millis(PING_INTERVAL_MS) {
+                node.pinged = (node.services.commit_ms(), now);
+            }
+        }
+        // The bulk link of a peer on probation keeps failing in a tunnel.
+        let tunnels = inner.pairs.values_mut().filter(|pair| pair.packet_bytes_max.is_some());
+        tunnels.filter(|pair| pair.probation.failures(now) > 0).for_each(|pair| pair.probation.fail(now));
         let others = inner.nodes.iter().filter(|(id, _)| **id != self.id);
         let states = others.map(|(id, node)| {
             let delay = |path| inner.paths.get(&path).map_or(Duration::ZERO, |faults| faults.delay);
             let round_trip = delay((self.id, *id)) + delay((*id, self.id));
             let measured_us = u64::try_from(round_trip.as_micros()).ok().filter(|_| inner.measures_delays);
+            let pair = inner.pairs.get(&(self.id.min(*id), self.id.max(*id)));
+            let suspected_after = Duration::from_millis(PING_INTERVAL_BUSY_MS + LINK_SUSPECT_MS);
             let state = LinkState {
+                is_suspected: pair
+                    .and_then(|pair| pair.blocked)
+                    .is_some_and(|at| now >= at + suspected_after),
+                probation: pair.map(|pair| pair.probation).unwrap_or_default(),
+                condition: NodeCondition { commit_ms: node.pinged.0, ..NodeCondition::default() },
                 is_up: inner.is_up(self.id, *id),
                 addr: Some("memory:0".to_owned()),
                 round_trip_us: measured_us.or(Some(1)),

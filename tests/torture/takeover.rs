@@ -44,18 +44,20 @@ pub(crate) fn run() {
     let mut arena = Arena::start(&plan, Arc::new(Service::new()), &Findings::default());
     let mut rng = StdRng::seed_from_u64(seed);
     // Each leader gets its ballot first.
-    gaps_during(&mut arena, None, false, |_| sleep(CALM));
-    let gaps = gaps_during(&mut arena, None, false, |_| sleep(CALM));
+    gaps_during(&mut arena, None, None, |_| sleep(CALM));
+    let gaps = gaps_during(&mut arena, None, None, |_| sleep(CALM));
     // A fault can leave no majority without the farthest site, so the slowest client counts.
     let calm = gaps.into_iter().map(median).max().expect("there are clients");
     let bound = GAP_MAX + 5 * calm;
-    for (name, at) in
-        ["stop", "kill", "hang", "cut-node"].into_iter().zip((0..NODES).cycle().skip(seed as usize % NODES))
-    {
+    // A node that has kept failing leads last for long, so the half-broken ones come after the others.
+    let mut names = vec!["stop", "kill", "hang", "cut-node"];
+    names.extend(plan.has_volatile_disks.then_some("slow-flushes"));
+    names.push("small-mtu");
+    for (name, at) in names.into_iter().zip((0..NODES).cycle().skip(seed as usize % NODES)) {
         let fault = named(name).expect("there is such a fault");
-        let gaps = gaps_during(&mut arena, Some(at), name != "stop", |arena| {
+        let gaps = gaps_during(&mut arena, Some(at), Some(name), |arena| {
             (fault.begin)(arena, at, &mut rng).expect("the fault strikes");
-            sleep(bound + CALM / 2);
+            sleep(if name == "small-mtu" { 3 * bound } else { bound + CALM / 2 });
             (fault.end)(arena, at, &mut rng).expect("the fault ends");
             arena.wait_until_whole().expect("the node returns");
             sleep(CALM);
@@ -82,7 +84,7 @@ fn median(mut gaps: Vec<Duration>) -> Duration {
 fn gaps_during(
     arena: &mut Arena,
     struck: Option<usize>,
-    allows_unknown: bool,
+    fault: Option<&str>,
     act: impl FnOnce(&mut Arena),
 ) -> Vec<Vec<Duration>> {
     let is_over = &AtomicBool::new(false);
@@ -91,8 +93,12 @@ fn gaps_during(
         for at in (0..NODES).filter(|at| Some(*at) != struck) {
             for partition in 0..PARTITIONS {
                 let mut caller = Caller::new(arena.addrs(), &arena.credentials, &arena.findings, 0);
-                caller.allows_unknown = allows_unknown;
-                clients.push(scope.spawn(move || count(&mut caller, at, &format!("p{partition}"), is_over)));
+                caller.allows_unknown = !matches!(fault, None | Some("stop" | "slow-flushes"));
+                // One large value for each node blocks its link, and fits into a thin uplink.
+                let is_large = fault == Some("small-mtu") && partition == 0;
+                clients.push(
+                    scope.spawn(move || count(&mut caller, at, &format!("p{partition}"), is_large, is_over)),
+                );
             }
         }
         // A panic must end the clients too.
@@ -104,8 +110,17 @@ fn gaps_during(
 }
 
 /// The requests have no ids, so a client cannot find out an unknown outcome by repeating them.
-fn count(caller: &mut Caller, at: usize, partition: &str, is_over: &AtomicBool) -> Vec<Duration> {
-    let request = call("POST", partition, &[("transact", "")]).with_body(r#"{"ops":[{"sk":"n","add":1}]}"#);
+fn count(
+    caller: &mut Caller,
+    at: usize,
+    partition: &str,
+    is_large: bool,
+    is_over: &AtomicBool,
+) -> Vec<Duration> {
+    let large =
+        if is_large { format!(r#",{{"sk":"v","set":"{}"}}"#, "A".repeat(4000)) } else { String::new() };
+    let body = format!(r#"{{"ops":[{{"sk":"n","add":1}}{large}]}}"#);
+    let request = call("POST", partition, &[("transact", "")]).with_body(body);
     let mut gaps = Vec::new();
     let mut since = Instant::now();
     while !is_over.load(Ordering::Relaxed) {

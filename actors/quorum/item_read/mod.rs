@@ -82,7 +82,7 @@ async fn read_quorum(
     let mut pending: FuturesUnordered<BoxFuture<'_, Reply>> = FuturesUnordered::new();
     let sources = |read: &ItemRead| Sources { readers: read.readers(), is_held_here: read.is_answer_of(own) };
     let repair = |node, item: &Item<'_>| {
-        router.counts().repaired(1);
+        router.counts().repairs += 1;
         router.spawn(read_repair(router, node, partition, [(&key.sort_key, item)]))
     };
     loop {
@@ -117,7 +117,7 @@ async fn read_quorum(
                 }
                 Effect::Answer(item) => return Ok((item, sources(&read))),
                 Effect::Unavailable => {
-                    router.counts().no_quorum();
+                    router.counts().quorum_failures += 1;
                     return Err(ReadError::Unavailable);
                 }
             }
@@ -132,7 +132,7 @@ fn step(router: &Router, read: &mut ItemRead, event: Event) -> Vec<Effect> {
     let is_late = matches!(event, Event::Late);
     let effects = read.step(event);
     if is_late && effects.iter().any(|effect| matches!(effect, Effect::AskState(_) | Effect::AskHash(_))) {
-        router.counts().hedged();
+        router.counts().hedges += 1;
     }
     effects
 }

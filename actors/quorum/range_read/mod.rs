@@ -364,7 +364,7 @@ impl<'r> PageRepair<'r> {
         let states: BTreeMap<_, _> =
             items.into_iter().filter_map(|(key, item)| Some((SortKey::new(key).ok()?, item))).collect();
         let states = states.iter().map(|(key, item)| (key, *item));
-        self.router.counts().repaired(1);
+        self.router.counts().repairs += 1;
         let stored = self.router.spawn(read_repair(self.router, node, self.partition, states));
         self.pending.push(Box::pin(async move { stored.await.unwrap_or(false).then_some(node) }));
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{RwLock, oneshot};
@@ -16,12 +16,17 @@ use tokio::task::JoinHandle;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::{
-    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, RELAY_KEPT_MS, RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S,
+    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, LARGE_PACKET_BYTES, RELAY_KEPT_MS, RELAY_PROBE_MS,
+    REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS,
 };
-use troupe_control::layout::{CurrentLayout, Layout};
+use troupe_base::lock;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_control::layout::{CurrentLayout, Layout, ReplicaSet};
 use troupe_shard::{Shards, UnknownCause, WriteError};
 use troupe_store::segments::SegmentSet;
 use troupe_transport::{Link, LinkState, Peers, Refusal, RequestError, Subsystem};
+
+type PeerReply = BoxFuture<'static, Result<Bytes, RequestError>>;
 
 /// What the shells of all operations share.
 pub struct Router {
@@ -31,7 +36,7 @@ pub struct Router {
     layouts: CurrentLayout,
     subscriptions: RemoteSubscriptions,
     runtime: Handle,
-    counts: Counts,
+    counts: Mutex<ReplicaCounts>,
     calls: Calls,
     /// By leader.
     relays: Arc<Mutex<BTreeMap<NodeId, Relay>>>,
@@ -57,7 +62,7 @@ impl Router {
             layouts,
             subscriptions,
             runtime,
-            counts: Counts::default(),
+            counts: Mutex::default(),
             calls: Calls::default(),
             relays: Arc::default(),
         }
@@ -83,8 +88,8 @@ impl Router {
         &self.subscriptions
     }
 
-    pub fn counts(&self) -> &Counts {
-        &self.counts
+    pub fn counts(&self) -> MutexGuard<'_, ReplicaCounts> {
+        lock(&self.counts)
     }
 
     pub fn calls(&self) -> &Calls {
@@ -109,32 +114,60 @@ impl Router {
     }
 
     /// The replicas that may lead the shard's transactions and can be reached, if only through a [relay](Router::relay_to),
-    /// in the order in which all nodes try them. Those that have stopped answering pings come last.
+    /// in the order in which all nodes try them. The fit ones come first, then those with a slow disk, those whose links
+    /// were lost lately, and those that have stopped answering pings.
     pub fn leaders(&self, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
         let links = self.peers.links();
-        let mut reachable = Vec::new();
-        let mut suspected = Vec::new();
+        let set = layout.read_set(shard);
+        let now = monotonic_now();
+        let is_steady =
+            |node: &&NodeId| **node == self.node || links.get(node).is_some_and(|link| link.is_steady(now));
+        let mut ranked = Vec::new();
         for leader in layout.leaders(shard) {
-            let is_direct = leader == self.node || is_working(&links, leader);
+            let is_own = leader == self.node;
+            // The others distrust the same links, and so this node ranks itself as they do.
+            let is_direct = match is_own {
+                true => set.nodes.iter().filter(is_steady).count() >= set.majority(),
+                false => is_working(&links, leader),
+            };
             // Leading beside a better leader would slow both down.
-            if !is_direct && reachable.is_empty() {
-                self.seek_relay(leader, &layout.read_set(shard).nodes, &links);
+            if !is_direct && !is_own && ranked.iter().all(|(rank, _)| *rank > 0) {
+                self.seek_relay(leader, &set.nodes, &links);
             }
-            if is_direct || self.relay_to(leader).is_some() {
-                reachable.push(leader);
-            } else if links.get(&leader).is_some_and(|link| link.is_up) {
-                suspected.push(leader);
-            }
+            let rank = match links.get(&leader) {
+                _ if is_direct || self.relay_to(leader).is_some() => {
+                    u8::from(self.is_slow(leader, set, &links))
+                }
+                _ if is_own => 2,
+                Some(link) if link.is_up => 2 + u8::from(link.is_suspected),
+                Some(_) | None => continue,
+            };
+            ranked.push((rank, leader));
         }
-        reachable.append(&mut suspected);
-        reachable
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, leader)| leader).collect()
     }
 
     /// Whether this node is the first of [`Router::leaders`].
     pub fn is_first_leader(&self, shard: ShardIndex) -> bool {
-        let layout = self.layout();
-        let is_first_of_all = layout.leaders(shard).next() == Some(self.node);
-        is_first_of_all || self.leaders(&layout, shard).first() == Some(&self.node)
+        self.leaders(&self.layout(), shard).first() == Some(&self.node)
+    }
+
+    /// Whether this node leaves the shard's transactions to others, because its disk has stalled or is slow.
+    pub fn is_unfit(&self, shard: ShardIndex) -> bool {
+        let is_slow = || self.is_slow(self.node, self.layout().read_set(shard), &self.peers.links());
+        (self.shards.lane().is_stalled() || is_slow()) && !is_on(Mutation::StalledLeaderStays)
+    }
+
+    /// Whether a majority of `set` commits much sooner than `node`. Disks that are all slow therefore move no leader.
+    fn is_slow(&self, node: NodeId, set: &ReplicaSet, links: &BTreeMap<NodeId, LinkState>) -> bool {
+        let commit_ms = |node: &NodeId| match *node == self.node {
+            true => Some(self.shards.lane().commit_ms()),
+            false => is_working(links, *node).then(|| links[node].condition.commit_ms),
+        };
+        let quick_ms = commit_ms(&node).unwrap_or(0).saturating_sub(SLOW_COMMIT_MS) / SLOW_COMMIT_FACTOR;
+        quick_ms > 0
+            && set.nodes.iter().filter_map(commit_ms).filter(|ms| *ms < quick_ms).count() >= set.majority()
     }
 
     /// A node that has lately reached `leader`, unless this node has a working link to it.
@@ -145,6 +178,13 @@ impl Router {
         }
         let (relay, until) = lock(&self.relays).get(&leader)?.found?;
         (monotonic_now() < until && is_working(&links, relay)).then_some(relay)
+    }
+
+    /// Whether this node can pass transactions on to `leader`, also those that need large packets.
+    pub async fn reaches(&self, leader: NodeId) -> bool {
+        let padding = &" ".repeat(LARGE_PACKET_BYTES);
+        is_working(&self.peers.links(), leader)
+            && self.ask(leader, &Message::Probe { leader, padding }).await.is_ok()
     }
 
     /// Asks `replicas` in the background whether they reach `leader`. Their links alone do not tell: the leader may hang.
@@ -158,7 +198,7 @@ impl Router {
         relay.probe_at = now + Duration::from_millis(RELAY_PROBE_MS);
         drop(relays);
         for replica in replicas.iter().copied().filter(|replica| is_working(links, *replica)) {
-            let probe = self.ask(replica, &Message::Probe { leader });
+            let probe = self.ask(replica, &Message::Probe { leader, padding: "" });
             let relays = Arc::clone(&self.relays);
             self.spawn(async move {
                 if probe.await.is_ok() {
@@ -170,7 +210,7 @@ impl Router {
     }
 
     pub fn nearest(&self, nodes: &[NodeId]) -> Vec<NodeId> {
-        nearest_first(self.node, nodes, &self.peers.links())
+        nearest_first(self.node, nodes, &self.peers.links(), monotonic_now())
     }
 
     /// How long a read waits before it asks one more replica: the 95th percentile of the two nearest candidates.
@@ -186,14 +226,13 @@ impl Router {
     }
 
     /// Sends a read request to another node. That node may work on it for [`REPLICA_READ_TIMEOUT_S`].
-    pub fn ask(
-        &self,
-        node: NodeId,
-        message: &Message<'_>,
-    ) -> BoxFuture<'static, Result<Bytes, RequestError>> {
-        let body = Bytes::from(message.encode());
-        let deadline = Duration::from_secs(REPLICA_READ_TIMEOUT_S);
-        self.peers.request(node, Link::Request, Subsystem::Replication, body, deadline)
+    pub fn ask(&self, node: NodeId, message: &Message<'_>) -> PeerReply {
+        self.ask_within(node, message, Duration::from_secs(REPLICA_READ_TIMEOUT_S))
+    }
+
+    /// Sends any request. It is on its way when this returns.
+    pub fn ask_within(&self, node: NodeId, message: &Message<'_>, deadline: Duration) -> PeerReply {
+        self.peers.request(node, Link::Request, Subsystem::Replication, message.encode().into(), deadline)
     }
 }
 
@@ -239,7 +278,7 @@ impl Calls {
         work: impl Future<Output = T>,
     ) -> Result<Option<T>, Refusal> {
         let (sender, is_withdrawn) = oneshot::channel();
-        self.served().insert(call, sender);
+        lock(&self.served).insert(call, sender);
         let _served = ServedCall(self, call);
         tokio::select! {
             biased;
@@ -249,12 +288,12 @@ impl Calls {
     }
 
     pub fn withdraw(&self, from: NodeId, call: u64) {
-        self.served().remove(&(from, call));
+        lock(&self.served).remove(&(from, call));
     }
 
     /// Withdraws all calls of a node that can no longer receive the answers.
     pub fn link_lost(&self, peer: NodeId) {
-        self.served().retain(|(from, _), _| *from != peer);
+        lock(&self.served).retain(|(from, _), _| *from != peer);
     }
 
     /// Waits for `first`, refuses new calls from then on, and waits for those that are being served. All of that takes at
@@ -268,10 +307,6 @@ impl Calls {
             Ok(exclusive) => std::mem::forget(exclusive),
             Err(_) => log::warn!("writes of other nodes' clients have not ended within {DRAIN_TIMEOUT_S} s"),
         }
-    }
-
-    fn served(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), oneshot::Sender<()>>> {
-        lock(&self.served)
     }
 }
 
@@ -296,7 +331,7 @@ impl Drop for OutgoingCall<'_> {
 
 impl Drop for ServedCall<'_> {
     fn drop(&mut self) {
-        self.0.served().remove(&self.1);
+        lock(&self.0.served).remove(&self.1);
     }
 }
 
@@ -309,40 +344,33 @@ fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Du
 }
 
 fn is_working(links: &BTreeMap<NodeId, LinkState>, node: NodeId) -> bool {
-    links.get(&node).is_some_and(|link| link.is_up && !link.is_suspected)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    links.get(&node).is_some_and(|link| link.is_steady(monotonic_now()) && !link.is_suspected)
 }
 
 /// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is down is left out. One
-/// that was never timed comes after the others, and one that has stopped answering pings comes last.
-pub fn nearest_first(own: NodeId, nodes: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Vec<NodeId> {
+/// that was never timed comes after the others, and then the unfit ones, as in [`Router::leaders`].
+fn nearest_first(
+    own: NodeId,
+    nodes: &[NodeId],
+    links: &BTreeMap<NodeId, LinkState>,
+    now: Instant,
+) -> Vec<NodeId> {
     let distance = |node: &NodeId| match links.get(node) {
-        _ if *node == own => Some(0),
-        Some(link) if link.is_up && link.is_suspected => Some(u64::MAX),
-        Some(link) if link.is_up => Some(link.round_trip_us.map_or(u64::MAX - 1, |time| time.max(1))),
+        _ if *node == own => Some(Default::default()),
+        Some(link) if link.is_up => {
+            let troubles =
+                [link.is_suspected, !link.is_steady(now), link.condition.commit_ms > SLOW_COMMIT_MS];
+            Some((troubles, link.round_trip_us.map_or(u64::MAX, |time| time.max(1))))
+        }
         Some(_) | None => None,
     };
-    let mut reachable: Vec<(u64, NodeId)> =
-        nodes.iter().filter_map(|node| Some((distance(node)?, *node))).collect();
+    let mut reachable: Vec<_> = nodes.iter().filter_map(|node| Some((distance(node)?, *node))).collect();
     // Ties are broken by id, in an order that differs per node, so that the load spreads over the replicas.
     reachable.sort_by_key(|(distance, node)| (*distance, node.0.map(|byte| byte ^ own.0[0])));
     reachable.into_iter().map(|(_, node)| node).collect()
 }
 
-/// Counts since the start. Shared, without a lock.
-#[derive(Debug, Default)]
-pub struct Counts {
-    hedges: AtomicU64,
-    repairs: AtomicU64,
-    quorum_failures: AtomicU64,
-    conditional_writes: AtomicU64,
-    conditions_failed: AtomicU64,
-}
-
-/// The counters at one moment.
+/// Counts since the start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaCounts {
     /// Item reads that asked one more replica after the hedge delay.
@@ -357,44 +385,13 @@ pub struct ReplicaCounts {
     pub conditions_failed: u64,
 }
 
-impl Counts {
-    pub(crate) fn hedged(&self) {
-        self.hedges.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn repaired(&self, replicas: usize) {
-        self.repairs.fetch_add(replicas as u64, Ordering::Relaxed);
-    }
-
-    pub(crate) fn no_quorum(&self) {
-        self.quorum_failures.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub fn written(&self, outcome: &Result<(), WriteError>) {
-        if let Err(
-            WriteError::NoCoordinator | WriteError::Unknown(UnknownCause::Replicas | UnknownCause::Remote),
-        ) = outcome
-        {
-            self.no_quorum();
-        }
-    }
-
-    pub fn written_conditionally(&self, error: Option<&WriteError>) {
-        self.conditional_writes.fetch_add(1, Ordering::Relaxed);
-        if let Some(WriteError::ConditionFailed(_)) = error {
-            self.conditions_failed.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    pub fn now(&self) -> ReplicaCounts {
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        ReplicaCounts {
-            hedges: of(&self.hedges),
-            repairs: of(&self.repairs),
-            quorum_failures: of(&self.quorum_failures),
-            conditional_writes: of(&self.conditional_writes),
-            conditions_failed: of(&self.conditions_failed),
-        }
+impl ReplicaCounts {
+    /// Counts a failed write if too few replicas have answered it.
+    pub fn write_failed(&mut self, error: &WriteError) {
+        self.quorum_failures += u64::from(matches!(
+            error,
+            WriteError::NoCoordinator | WriteError::Unknown(UnknownCause::Replicas | UnknownCause::Remote)
+        ));
     }
 }
 
@@ -414,32 +411,20 @@ mod tests {
             (node(6), LinkState { is_suspected: true, ..link(true, Some(10)) }),
         ]);
         let all = [node(1), node(2), node(3), node(4), node(5), node(6), node(9)];
-        assert_eq!(nearest_first(node(9), &all, &links), [node(9), node(2), node(1), node(4), node(6)]);
-        assert_eq!(nearest_first(node(8), &all[..3], &links), [node(2), node(1)]);
+        assert_eq!(
+            nearest_first(node(9), &all, &links, monotonic_now()),
+            [node(9), node(2), node(1), node(4), node(6)]
+        );
+        assert_eq!(nearest_first(node(8), &all[..3], &links, monotonic_now()), [node(2), node(1)]);
     }
 
     #[test]
     fn a_refusal_of_one_replica_is_no_failure_of_the_quorum() {
-        let counts = Counts::default();
-        counts.written(&Ok(()));
-        counts.written(&Err(WriteError::InsufficientStorage(None)));
-        counts.written(&Err(WriteError::NoCoordinator));
-        counts.written(&Err(WriteError::Unknown(UnknownCause::Replicas)));
-        counts.hedged();
-        counts.repaired(2);
-        counts.written_conditionally(None);
-        counts.written_conditionally(Some(&WriteError::NoCoordinator));
-        counts.written_conditionally(Some(&WriteError::ConditionFailed(Vec::new())));
-        assert_eq!(
-            counts.now(),
-            ReplicaCounts {
-                hedges: 1,
-                repairs: 2,
-                quorum_failures: 2,
-                conditional_writes: 3,
-                conditions_failed: 1
-            }
-        );
+        let mut counts = ReplicaCounts::default();
+        counts.write_failed(&WriteError::InsufficientStorage(None));
+        counts.write_failed(&WriteError::NoCoordinator);
+        counts.write_failed(&WriteError::Unknown(UnknownCause::Replicas));
+        assert_eq!(counts.quorum_failures, 2);
     }
 
     #[test]

@@ -3,12 +3,13 @@
 use crate::message::{Message, SubscribeAnswer, WireWatched};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::SUBSCRIBE_TIMEOUT_MS;
+use troupe_base::lock;
 use troupe_transport::{Link, Peers, Subsystem};
 
 /// One node's subscriptions at other nodes. Clones share their state.
@@ -124,13 +125,13 @@ impl RemoteSubscriptions {
     fn update(&self, waiter: Waiter, change: impl FnOnce(&mut Flags)) {
         let state = self.lock().waiters.get(&waiter).cloned();
         if let Some(state) = state {
-            change(&mut state.flags.lock().unwrap_or_else(PoisonError::into_inner));
+            change(&mut lock(&state.flags));
             state.notify.notify_one();
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 }
 
@@ -152,7 +153,7 @@ impl Subscriber {
 
     /// Whether a commit was signalled since the last call.
     pub fn take_signal(&self) -> bool {
-        let mut flags = self.state.flags.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut flags = lock(&self.state.flags);
         std::mem::take(&mut flags.is_signalled)
     }
 
@@ -163,11 +164,11 @@ impl Subscriber {
     }
 
     pub(crate) fn forget_hash(&self) {
-        self.state.flags.lock().unwrap_or_else(PoisonError::into_inner).hash = None;
+        lock(&self.state.flags).hash = None;
     }
 
     fn flags(&self) -> Flags {
-        *self.state.flags.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.state.flags)
     }
 }
 

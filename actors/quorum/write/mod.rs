@@ -13,7 +13,6 @@ pub mod core;
 use self::core::{Coordination, Effect, WriteAttempt, candidates, reaches_write_quorum, write_plan};
 use crate::message::{Message, WireWrite, WriteAnswer, Written};
 use crate::router::Router;
-use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use troupe_base::limits::COORDINATE_TIMEOUT_S;
 use troupe_control::layout::Layout;
 use troupe_shard::{BatchPart, ItemWrite, Quota, Receipt, UnknownCause, WriteError, WritePlan};
 use troupe_store::totals::Growth;
-use troupe_transport::{Link, RequestError, Subsystem};
+use troupe_transport::RequestError;
 
 /// What a coordinator does with a write.
 #[derive(Clone, Copy, Debug)]
@@ -159,8 +158,9 @@ impl Writer<'_> {
                     Err(error) => WriteAttempt::NoAnswer(error),
                 },
                 Effect::Answer(outcome) => {
-                    self.router.counts().written(&outcome);
-                    return outcome.map(|()| written);
+                    return outcome
+                        .map(|()| written)
+                        .inspect_err(|error| self.router.counts().write_failed(error));
                 }
             };
             effect = coordination.step(attempt);
@@ -174,9 +174,16 @@ impl Writer<'_> {
         part: &BatchPart,
         mode: WriteMode,
     ) -> Result<Result<Written, WriteError>, RequestError> {
-        let body = encode_request(layout, &part.writes, mode, self.quota);
-        let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
-        let answer = self.router.peers().request(node, Link::Request, Subsystem::Replication, body, deadline);
+        let version = layout.version().number;
+        let writes = part.writes.iter().map(WireWrite::of).collect();
+        let quota = self.quota;
+        let message = match mode {
+            WriteMode::Commit { wants_receipts } => {
+                Message::Coordinate { version, writes, wants_receipts, quota }
+            }
+            WriteMode::DryRun => Message::Check { version, writes, quota },
+        };
+        let answer = self.router.ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S));
         let answer = WriteAnswer::decode(&answer.await?);
         Ok(answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0))
     }
@@ -211,16 +218,4 @@ impl Writer<'_> {
 pub fn has_write_quorum(router: &Router, layout: &Layout, shard: ShardIndex) -> bool {
     router.is_sole(layout, shard)
         || reaches_write_quorum(layout, router.node(), shard, &router.peers().links())
-}
-
-fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode, quota: Option<Quota>) -> Bytes {
-    let version = layout.version().number;
-    let writes = writes.iter().map(WireWrite::of).collect();
-    let message = match mode {
-        WriteMode::Commit { wants_receipts } => {
-            Message::Coordinate { version, writes, wants_receipts, quota }
-        }
-        WriteMode::DryRun => Message::Check { version, writes, quota },
-    };
-    message.encode().into()
 }

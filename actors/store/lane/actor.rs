@@ -75,6 +75,7 @@ impl LaneActor {
                 let began = monotonic_now();
                 let outcome = self.store.commit(&mut writes);
                 let ended = monotonic_now();
+                group.iter().take(1).for_each(|batch| batch.payload.permit.commit_ends());
                 group.iter().for_each(|batch| batch.payload.permit.committed(began, ended));
                 Some(Event::Committed { group, outcome })
             }

@@ -22,13 +22,15 @@ use super::{CommitError, Failure, Write};
 use actix::prelude::SendError;
 use actix::{Message, Recipient};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ShardIndex;
-use troupe_base::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
+use troupe_base::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX, SLOW_COMMIT_MS, STALLED_AFTER_MS};
+use troupe_base::lock;
+use troupe_base::probation::Probation;
 use troupe_base::request_context::TimedWrite;
 
 /// The sender of a batch. The batches of one owner are stored in order; a refusal fences off only its owner.
@@ -154,12 +156,30 @@ struct LaneWait {
     /// Milliseconds after `origin`, plus one. 0 while nothing waits.
     since_ms: AtomicU64,
     ended: Notify,
+    commits: Mutex<RecentCommits>,
+}
+
+#[derive(Debug, Default)]
+struct RecentCommits {
+    latest_ms: u64,
+    /// The time of the slow ones. A quick one halves it.
+    slow_ms: u64,
+    /// The one with which the disk last failed.
+    failed_ms: u64,
+    probation: Probation,
 }
 
 impl LaneWait {
     fn now_ms(&self) -> u64 {
         u64::try_from(monotonic_now().saturating_duration_since(self.origin).as_millis() + 1)
             .unwrap_or(u64::MAX)
+    }
+
+    fn waited_ms(&self) -> u64 {
+        match self.since_ms.load(Ordering::Relaxed) {
+            0 => 0,
+            since_ms => self.now_ms().saturating_sub(since_ms),
+        }
     }
 
     fn begin(&self) {
@@ -186,8 +206,22 @@ impl LanePermit {
     }
 
     /// Notes that the lane begins to commit the batch.
-    fn commit_begins(&self) {
+    pub fn commit_begins(&self) {
         self.wait.begin();
+    }
+
+    /// Notes the end of that commit.
+    fn commit_ends(&self) {
+        let took_ms = self.wait.waited_ms();
+        let mut commits = lock(&self.wait.commits);
+        commits.latest_ms = took_ms;
+        commits.slow_ms =
+            if took_ms < SLOW_COMMIT_MS { commits.slow_ms / 2 } else { commits.slow_ms + took_ms };
+        if commits.slow_ms >= STALLED_AFTER_MS {
+            commits.slow_ms = 0;
+            commits.failed_ms = took_ms;
+            commits.probation.fail(monotonic_now());
+        }
     }
 
     /// Notes that the lane has answered the batch.
@@ -223,6 +257,7 @@ impl LaneHandle {
                 origin: monotonic_now(),
                 since_ms: AtomicU64::new(0),
                 ended: Notify::new(),
+                commits: Mutex::default(),
             }),
         }
     }
@@ -254,18 +289,29 @@ impl LaneHandle {
         LANE_BYTES_MAX - self.capacity.available_permits()
     }
 
-    /// How long the lane has had work without answering any of it.
-    pub fn unanswered_for(&self) -> Duration {
-        match self.wait.since_ms.load(Ordering::Relaxed) {
-            0 => Duration::ZERO,
-            since_ms => Duration::from_millis(self.wait.now_ms().saturating_sub(since_ms)),
+    /// Whether the lane has had work for [`STALLED_AFTER_MS`] without answering any of it.
+    pub fn is_stalled(&self) -> bool {
+        self.wait.waited_ms() >= STALLED_AFTER_MS
+    }
+
+    /// The time of a commit, by which nodes compare their disks. It exceeds [`SLOW_COMMIT_MS`] only while the disk is
+    /// stalled or on probation, so that one late commit moves no leader.
+    pub fn commit_ms(&self) -> u64 {
+        let waited_ms = self.wait.waited_ms();
+        let commits = lock(&self.wait.commits);
+        if waited_ms >= STALLED_AFTER_MS {
+            waited_ms
+        } else if commits.probation.failures(monotonic_now()) > 0 {
+            commits.failed_ms
+        } else {
+            commits.latest_ms.max(waited_ms).min(SLOW_COMMIT_MS)
         }
     }
 
-    /// Waits for the lane's next answer, if [`LaneHandle::unanswered_for`] has reached `late`.
-    pub async fn wait_if_late(&self, late: Duration) {
+    /// Waits for the lane's next answer, if it has been overdue for `late_ms`.
+    pub async fn wait_if_late(&self, late_ms: u64) {
         let ended = self.wait.ended.notified();
-        if self.unanswered_for() >= late {
+        if self.wait.waited_ms() >= late_ms {
             ended.await;
         }
     }

@@ -103,7 +103,7 @@ pub enum Event {
     PeerLostData,
     /// The client of the request at this place in the group has gone. A request that is proposed already stays so.
     Abandoned(usize),
-    /// This node's disk has stalled, and other replicas may be able to lead.
+    /// This node's disk has stalled or is slow, and other replicas may be able to lead.
     Stalled,
     /// A replica that comes before this one among the leaders can be reached again.
     Superseded,

@@ -5,7 +5,7 @@
 //! the node's pool shrinks with all outcomes in its store, whichever process recorded them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use troupe_base::account::{Account, Ledger};
 use troupe_base::clock::monotonic_now;
@@ -15,6 +15,7 @@ use troupe_base::limits::{
     FREE_SPACE_DIVISOR, OUTCOME_BYTES_MAX, OUTCOME_BYTES_MIN, OUTCOME_BYTES_PER_FREE, OUTCOME_KEPT_MS,
     OUTCOME_PART_BYTES, OUTCOME_PURGE_INTERVAL_S, OUTCOME_PURGE_ROWS, OUTCOME_USER_BYTES_ASSURED,
 };
+use troupe_base::lock;
 use troupe_quorum::message::transaction::{
     ItemOperation, OperationResult, OutcomePool, RequestOutcome, Transaction, TransactionBody,
 };
@@ -141,7 +142,7 @@ impl OutcomeBudget {
     }
 
     fn lock(&self) -> (MutexGuard<'_, Pools>, u64) {
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = lock(&self.pools);
         let now_ms =
             u64::try_from(monotonic_now().duration_since(self.started).as_millis()).unwrap_or(u64::MAX);
         pools.forget_purged(now_ms);

@@ -399,8 +399,8 @@ impl<A> LinkProtocol<A> {
     }
 
     /// Closes the link. Returns the recipients of all pending requests, and the error for them.
-    pub(crate) fn close(self) -> (impl Iterator<Item = A>, RequestError) {
-        (self.pending.into_recipients(), self.unanswered_error)
+    pub(crate) fn close(&mut self) -> (impl Iterator<Item = A> + use<A>, RequestError) {
+        (std::mem::replace(&mut self.pending, Pending::new()).into_recipients(), self.unanswered_error)
     }
 
     fn micros(&self, now: Instant) -> u64 {

@@ -50,7 +50,7 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     check(Head::Tell { subsystem: 2 }, b"hi", "000000050105026869");
     let condition = NodeCondition::default();
     let ping = Head::Ping { sent_us: 9, cluster: None, condition };
-    check(ping, b"", "00000006010609000000");
+    check(ping, b"", "0000000701060900000000");
     check(Head::Pong { sent_us: 9, pings: 2 }, b"", "0000000401070902");
     check(Head::Piece { is_last: true }, b"hi", "000000050108016869");
     check(Head::NotUnderstood { kind: 200 }, b"", "000000030109c8");

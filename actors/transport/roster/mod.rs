@@ -21,6 +21,7 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::{
     DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX,
 };
+use troupe_base::probation::Probation;
 
 /// Where an address comes from. That decides when it is forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,10 +122,10 @@ impl PeerProcess {
 pub(crate) enum LinkConflict {
     /// There is no other link.
     First,
-    /// It replaces the link with this serial, which is dead.
-    Replaces(u64),
-    /// It was dialed at the same time as the link with this serial, and is kept.
-    Wins(u64),
+    /// It replaces the other link, which is dead.
+    Replaces,
+    /// It was dialed at the same time as the other link, and is kept.
+    Wins,
     /// It was dialed at the same time as another link, which is kept instead.
     Loses,
 }
@@ -339,16 +340,14 @@ impl Roster {
         self.removed.remove(&node);
     }
 
-    /// Refuses `node` from now on. Returns the serials of its links, which the caller must end.
-    pub(crate) fn remove(&mut self, node: NodeId) -> Vec<u64> {
+    /// Refuses `node` from now on. The caller must end its links.
+    pub(crate) fn remove(&mut self, node: NodeId) {
         self.removed.insert(node);
         self.targets.retain(|_, target| target.node() != Some(node) || target.is_for_any_node());
         // Its successor may get the same name.
         for target in self.targets.values_mut().filter(|target| target.learned == Some(node)) {
             target.learned = None;
         }
-        let links = self.peers.get(&node).map_or([None, None], |peer| peer.links);
-        links.into_iter().flatten().map(|up| up.serial).collect()
     }
 
     /// The dials that are due. Each must be followed by [`Roster::dialed`] or [`Roster::failed`].
@@ -438,17 +437,9 @@ impl Roster {
         apart.filter_map(|(addr, target)| Some((addr.clone(), target.problem.as_ref()?.goodbye?))).collect()
     }
 
-    /// A linked process of `peer` other than `run`, and the serial of its link.
-    pub(crate) fn rival(&self, peer: NodeId, run: u64) -> Option<(PeerProcess, u64)> {
-        let peer = self.peers.get(&peer)?;
-        let other = peer.links.iter().flatten().find(|up| up.run != run)?;
-        Some((peer.run.clone()?, other.serial))
-    }
-
-    /// The serials of the links to processes of `peer` other than `run`.
-    pub(crate) fn others_than(&self, peer: NodeId, run: u64) -> Vec<u64> {
-        let links = self.peers.get(&peer).map_or([None, None], |peer| peer.links);
-        links.into_iter().flatten().filter(|up| up.run != run).map(|up| up.serial).collect()
+    /// The process that the links to `peer` lead to.
+    pub(crate) fn process(&self, peer: NodeId) -> Option<PeerProcess> {
+        self.peers.get(&peer)?.run.clone()
     }
 
     /// Registers a link that has completed its handshake. Any other linked process of `peer` must be known to be dead
@@ -477,9 +468,22 @@ impl Roster {
         Ok(conflict)
     }
 
-    /// Records the process that an accepted link to `peer` leads to.
-    pub(crate) fn set_process(&mut self, peer: NodeId, run: PeerProcess) {
-        self.peers.entry(peer).or_default().run = Some(run);
+    /// Records the process that an accepted link to `peer` leads to. `new` is its kind, unless it has crossed another. Returns
+    /// whether the peer is on probation.
+    ///
+    /// A new request link to the same process means that one has failed. A new bulk link only prolongs a probation. A new
+    /// process cannot know of one, and so has none.
+    pub(crate) fn set_process(&mut self, peer: NodeId, run: PeerProcess, new: Option<Link>) -> bool {
+        let now = run.seen_at;
+        let KnownPeer { run: known, state: LinkState { probation, .. }, .. } =
+            self.peers.entry(peer).or_default();
+        if known.as_ref().is_none_or(|known| known.id != run.id) {
+            *probation = Probation::default();
+        } else if new.is_some_and(|link| link == Link::Request || probation.failures(now) > 0) {
+            probation.fail(now);
+        }
+        *known = Some(run);
+        probation.failures(now) > 0
     }
 
     /// Records that a link ended. Returns whether it was the current one.
@@ -546,9 +550,9 @@ fn resolve_conflict(
 ) -> LinkConflict {
     // A node dials again only if its earlier link is dead.
     if new.run != present.run || new.dialer == present.dialer {
-        LinkConflict::Replaces(present.serial)
+        LinkConflict::Replaces
     } else if new.dialer == own.min(peer) {
-        LinkConflict::Wins(present.serial)
+        LinkConflict::Wins
     } else {
         LinkConflict::Loses
     }

@@ -85,7 +85,7 @@ fn of_two_links_made_at_once_both_sides_keep_that_of_the_smaller_id() {
             let (first, second) = if first_is_of_a { (A, B) } else { (B, A) };
             assert_eq!(roster.link_up(peer, Link::Request, up(1, first)), Ok(LinkConflict::First));
             let outcome = roster.link_up(peer, Link::Request, up(2, second));
-            let expected = if first_is_of_a { LinkConflict::Loses } else { LinkConflict::Wins(1) };
+            let expected = if first_is_of_a { LinkConflict::Loses } else { LinkConflict::Wins };
             assert_eq!(outcome, Ok(expected), "own {own}, first of A: {first_is_of_a}");
             let (stays, retires) = if first_is_of_a { (1, 2) } else { (2, 1) };
             assert!(!roster.link_down(now(), peer, Link::Request, retires));
@@ -99,12 +99,10 @@ fn another_process_of_a_peer_replaces_what_is_left_of_the_one_before() {
     let mut roster = roster(A);
     let now = now();
     assert_eq!(roster.link_up(B, Link::Request, up(1, A)), Ok(LinkConflict::First));
-    roster.set_process(B, run(1, "b:1", now, 0));
-    assert_eq!(roster.rival(B, 1), None);
-    assert_eq!(roster.rival(B, 2), Some((run(1, "b:1", now, 0), 1)));
-    assert_eq!(roster.others_than(B, 2), [1]);
+    roster.set_process(B, run(1, "b:1", now, 0), Some(Link::Request));
+    assert_eq!(roster.process(B), Some(run(1, "b:1", now, 0)));
     let restarted = EstablishedLink { serial: 2, dialer: B, run: 2 };
-    assert_eq!(roster.link_up(B, Link::Request, restarted), Ok(LinkConflict::Replaces(1)));
+    assert_eq!(roster.link_up(B, Link::Request, restarted), Ok(LinkConflict::Replaces));
     assert!(!roster.link_down(now, B, Link::Request, 1), "that one was replaced");
     assert!(roster.link_down(now, B, Link::Request, 2));
 }
@@ -140,7 +138,7 @@ fn an_address_that_is_forgotten_leaves_nothing_of_a_node_that_was_never_there() 
     assert_eq!(roster.states().len(), 2);
     roster.forget_addr("b:1");
     assert_eq!(roster.states().into_keys().collect::<Vec<_>>(), [C]);
-    roster.set_process(C, run(1, "c:1", now, 0));
+    roster.set_process(C, run(1, "c:1", now, 0), Some(Link::Request));
     roster.forget_addr("c:1");
     assert_eq!(roster.states().len(), 1, "that one was there");
 }
@@ -163,7 +161,7 @@ fn a_rejection_is_reported_until_there_is_a_link() {
 fn a_second_link_from_the_same_dialer_replaces_the_first() {
     let mut roster = roster(A);
     assert_eq!(roster.link_up(B, Link::Bulk, up(1, B)), Ok(LinkConflict::First));
-    assert_eq!(roster.link_up(B, Link::Bulk, up(2, B)), Ok(LinkConflict::Replaces(1)));
+    assert_eq!(roster.link_up(B, Link::Bulk, up(2, B)), Ok(LinkConflict::Replaces));
 }
 
 #[test]
@@ -328,7 +326,7 @@ fn a_removed_node_is_rejected_until_it_is_readmitted() {
     roster.learn(now, "b:1", Some(B), Hello);
     roster.link_up(B, Link::Request, up(1, B)).unwrap();
     roster.link_up(B, Link::Bulk, up(2, B)).unwrap();
-    assert_eq!(roster.remove(B), [1, 2]);
+    roster.remove(B);
     assert_eq!(roster.due(now), []);
     assert_eq!(roster.link_up(B, Link::Request, up(3, B)), Err(Goodbye::Removed));
     assert_eq!(roster.states(), BTreeMap::new());
@@ -346,4 +344,22 @@ fn addresses_are_bounded_in_length_and_number() {
     (0..PEER_ADDRS_MAX).for_each(|number| assert!(roster.learn(now, &format!("x:{number}"), None, Hello)));
     assert!(!roster.learn(now, "one:more", None, Hello));
     assert!(roster.learn(now, "one:more", None, Configuration));
+}
+
+#[test]
+fn a_link_that_keeps_failing_is_distrusted_for_a_growing_time_and_a_new_process_is_not() {
+    let mut roster = roster(A);
+    let start = now();
+    // The seconds of distrust after a link to this process has come up, and the failures.
+    let mut returns = |process, second: u32| {
+        let at = start + second * SECOND;
+        roster.set_process(B, run(process, "b:1", at, 0), Some(Link::Request));
+        let probation = roster.states()[&B].probation;
+        ((0..).find(|after| probation.failures(at + *after * SECOND) == 0).unwrap(), probation.failures(at))
+    };
+    assert_eq!([0, 5, 10, 15].map(|second| returns(1, second)), [(0, 0), (10, 1), (10, 2), (10, 3)]);
+    let relapses = [30, 60, 110, 200, 400, 800, 1500].map(|second| returns(1, second).0);
+    assert_eq!(relapses, [20, 40, 80, 160, 320, 600, 600]);
+    assert_eq!(returns(1, 2700), (10, 1), "a long calm ends the growth");
+    assert_eq!(returns(2, 2701), (0, 0));
 }

@@ -4,11 +4,12 @@ use crate::outbox::{Outbox, OutgoingMessage};
 use crate::{NotSent, OnOutcome};
 use futures_util::task::AtomicWaker;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Context;
 use std::time::Duration;
 use tokio::sync::watch;
 use troupe_base::format::FormatRange;
+use troupe_base::lock;
 use troupe_base::wake::wake_soon;
 
 /// The end of a link that the rest of the node holds.
@@ -18,10 +19,17 @@ pub(super) struct LinkHandle {
     program: FormatRange,
     outbox: Mutex<Outbox<OnOutcome>>,
     waker: Arc<AtomicWaker>,
-    has_ended: AtomicBool,
-    is_retired: AtomicBool,
-    is_doubted: AtomicBool,
+    signals: [AtomicBool; 3],
     probes: watch::Sender<Probes>,
+}
+
+pub(super) enum LinkSignal {
+    /// Nothing that comes over the link is processed any more.
+    End,
+    /// It ends once its requests are answered, because another link between the same processes is kept.
+    Retire,
+    /// It is a bulk link, and the request link was lost.
+    Doubt,
 }
 
 /// Numbered probes of whether the peer's process is still running.
@@ -42,9 +50,7 @@ impl LinkHandle {
             program,
             outbox,
             waker: Arc::default(),
-            has_ended: AtomicBool::new(false),
-            is_retired: AtomicBool::new(false),
-            is_doubted: AtomicBool::new(false),
+            signals: Default::default(),
             probes: watch::Sender::default(),
         }
     }
@@ -99,37 +105,14 @@ impl LinkHandle {
         Ok(())
     }
 
-    /// Ends the link: nothing that comes over it is processed any more.
-    pub(super) fn end(&self) {
-        self.has_ended.store(true, Ordering::Release);
+    pub(super) fn signal(&self, signal: LinkSignal) {
+        self.signals[signal as usize].store(true, Ordering::Release);
         self.waker.wake();
     }
 
-    /// Whether [`LinkHandle::end`] was called.
-    pub(super) fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::Acquire)
-    }
-
-    /// Ends the link once its requests are answered, because another link between the same processes is kept.
-    pub(super) fn retire(&self) {
-        self.is_retired.store(true, Ordering::Release);
-        self.waker.wake();
-    }
-
-    /// Whether [`LinkHandle::retire`] was called.
-    pub(super) fn is_retired(&self) -> bool {
-        self.is_retired.load(Ordering::Acquire)
-    }
-
-    /// Tells a bulk link that the request link was lost.
-    pub(super) fn doubt(&self) {
-        self.is_doubted.store(true, Ordering::Release);
-        self.waker.wake();
-    }
-
-    /// Whether [`LinkHandle::doubt`] was called since the last call.
-    pub(super) fn take_doubt(&self) -> bool {
-        self.is_doubted.swap(false, Ordering::AcqRel)
+    /// Whether the signal was given since the last call.
+    pub(super) fn take(&self, signal: LinkSignal) -> bool {
+        self.signals[signal as usize].swap(false, Ordering::AcqRel)
     }
 
     /// Registers the waker of the link's task.
@@ -143,6 +126,6 @@ impl LinkHandle {
     }
 
     pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox<OnOutcome>> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.outbox)
     }
 }

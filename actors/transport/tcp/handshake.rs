@@ -224,7 +224,7 @@ impl Handshake {
         } else {
             let Some((rival, handle)) = hub.rival(peer, hello.run) else { return Ok(()) };
             if !handle.is_answered_within(Duration::from_millis(RIVAL_ANSWER_MS_MAX)).await {
-                hub.displace_others(peer, hello.run);
+                hub.end_links(peer, Some(hello.run));
                 return Ok(());
             }
             rival
@@ -239,7 +239,7 @@ impl Handshake {
             return Err(HandshakeError::NotAdmitted(Goodbye::Stopping));
         }
         // The displaced process learns the reason when it dials again.
-        hub.displace_others(peer, hello.run);
+        hub.end_links(peer, Some(hello.run));
         Ok(())
     }
 

@@ -1,8 +1,9 @@
 //! The state that a transport's threads share: the known peers and the links to each.
 
 use super::TcpOptions;
-use super::handle::LinkHandle;
+use super::handle::{LinkHandle, LinkSignal};
 use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck};
+use crate::outbox::OutgoingMessage;
 use crate::ping_counts::PingCounts;
 use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::{
@@ -12,13 +13,14 @@ use crate::{
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use troupe_base::clock;
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX};
+use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX, LARGE_PACKET_BYTES};
+use troupe_base::lock;
 
 type PeerLinks = [Option<Arc<LinkHandle>>; 2];
 
@@ -52,7 +54,7 @@ pub(super) struct Hub {
     is_stale: AtomicBool,
     last_serial: AtomicU64,
     wanted: Notify,
-    traffic: Counters,
+    traffic: Mutex<Traffic>,
     /// Incremented when the roster changes.
     changes: watch::Sender<u64>,
     stopping: watch::Sender<bool>,
@@ -95,7 +97,7 @@ impl Hub {
             is_stale: AtomicBool::new(false),
             last_serial: AtomicU64::new(0),
             wanted: Notify::new(),
-            traffic: Counters::default(),
+            traffic: Mutex::default(),
             changes: watch::Sender::new(0),
             stopping: watch::Sender::new(false),
             is_stopping: AtomicBool::new(false),
@@ -111,35 +113,35 @@ impl Hub {
     }
 
     pub(super) fn record_backlog(&self, now: Instant) {
-        *self.backlog.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+        *lock(&self.backlog) = Some(now);
     }
 
     /// See [`crate::Transport::time_left`].
     pub(super) fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
-        let backlog = *self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        let backlog = *lock(&self.backlog);
         let since_backlog = backlog.map_or(waited, |at| clock::monotonic_now().saturating_duration_since(at));
         let excused = waited.saturating_sub(since_backlog).min(self.timeouts.transfer);
         (limit + excused).saturating_sub(waited)
     }
 
-    pub(super) fn traffic(&self) -> &Counters {
-        &self.traffic
+    pub(super) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        lock(&self.traffic)
     }
 
     pub(super) fn roster(&self) -> MutexGuard<'_, Roster> {
-        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.roster)
     }
 
     pub(super) fn ping_counts(&self) -> MutexGuard<'_, PingCounts> {
-        self.ping_counts.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.ping_counts)
     }
 
     pub(super) fn cluster(&self) -> Option<ClusterId> {
-        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.cluster)
     }
 
     pub(super) fn set_cluster(&self, cluster: ClusterId) {
-        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
+        *lock(&self.cluster) = Some(cluster);
     }
 
     pub(super) fn format(&self) -> Option<FormatVersion> {
@@ -151,14 +153,14 @@ impl Hub {
     }
 
     /// The health that this node reports to its peers.
-    pub(super) fn condition(&self) -> NodeCondition {
-        NodeCondition { disk: (self.disk)(), duplicates: self.duplicates() }
+    pub(super) fn condition(&self, commit_ms: u64) -> NodeCondition {
+        NodeCondition { disk: (self.disk)(), duplicates: self.duplicates(), commit_ms }
     }
 
     /// The duplicate nodes that this node saw in the last minutes.
     pub(super) fn duplicates(&self) -> Vec<Duplicate> {
         let now = clock::monotonic_now();
-        let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = lock(&self.duplicates);
         let reported_for = Duration::from_millis(DUPLICATE_REPORTED_MS);
         seen.retain(|_, (_, at)| now.saturating_duration_since(*at) < reported_for);
         seen.values().map(|(duplicate, _)| duplicate.clone()).collect()
@@ -167,7 +169,7 @@ impl Hub {
     /// Records a duplicate node, and logs it unless it is already reported.
     pub(super) fn record_duplicate(&self, duplicate: &Duplicate) {
         let is_new = !self.duplicates().contains(duplicate);
-        let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = lock(&self.duplicates);
         if seen.len() < DUPLICATES_REPORTED_MAX || seen.contains_key(&duplicate.node) {
             seen.insert(duplicate.node, (duplicate.clone(), clock::monotonic_now()));
         }
@@ -188,16 +190,12 @@ impl Hub {
 
     /// A linked process of `peer` other than `run`, and its link.
     pub(super) fn rival(&self, peer: NodeId, run: u64) -> Option<(PeerProcess, Arc<LinkHandle>)> {
-        let (rival, serial) = self.roster().rival(peer, run)?;
-        let routes = self.routes.load();
-        let mut handles = routes.get(&peer).into_iter().flatten().flatten();
-        Some((rival, Arc::clone(handles.find(|handle| handle.serial() == serial)?)))
+        self.roster().process(peer).zip(self.handles(peer, Some(run)).next())
     }
 
-    /// Ends the links to processes of `peer` other than `run`.
-    pub(super) fn displace_others(&self, peer: NodeId, run: u64) {
-        let serials = self.roster().others_than(peer, run);
-        self.end(serials, peer);
+    /// Ends the links to `peer`, except those to the process `spared`.
+    pub(super) fn end_links(&self, peer: NodeId, spared: Option<u64>) {
+        self.handles(peer, spared).for_each(|handle| handle.signal(LinkSignal::End));
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -226,7 +224,7 @@ impl Hub {
     /// Records that this process was reverted. All links end at once, and no new one comes up.
     pub(super) fn stop_as_reverted(&self) {
         self.stop();
-        self.all_handles().iter().for_each(|handle| handle.end());
+        self.all_handles().iter().for_each(|handle| handle.signal(LinkSignal::End));
         self.is_reverted.send_replace(true);
     }
 
@@ -324,7 +322,12 @@ impl Hub {
         let handle = Arc::new(LinkHandle::new(serial, hello.run, hello.program));
         let mut roster = self.roster();
         let conflict = roster.link_up(peer, link, EstablishedLink { serial, dialer, run: hello.run })?;
-        roster.set_process(peer, run);
+        let new = matches!(conflict, LinkConflict::First | LinkConflict::Replaces).then_some(link);
+        if roster.set_process(peer, run, new) && link == Link::Bulk {
+            // No subsystem receives this. If large packets are lost, the link fails again, and no request with it.
+            let _ =
+                handle.send(OutgoingMessage::Tell { subsystem: 0, body: vec![0; LARGE_PACKET_BYTES].into() });
+        }
         roster.note(peer, |state| {
             state.boot = hello.boot;
             state.program = Some(hello.program);
@@ -334,24 +337,15 @@ impl Hub {
         }
         match conflict {
             LinkConflict::First => {}
-            LinkConflict::Replaces(older) => self.with_handle(older, peer, LinkHandle::end),
-            LinkConflict::Wins(crossed) => self.with_handle(crossed, peer, LinkHandle::retire),
+            LinkConflict::Replaces => self.signal(peer, link, LinkSignal::End),
+            LinkConflict::Wins => self.signal(peer, link, LinkSignal::Retire),
             LinkConflict::Loses => {
-                handle.retire();
+                handle.signal(LinkSignal::Retire);
                 return Ok(handle);
             }
         }
-        // Under the roster's lock, so that routes change in the order in which links do.
-        self.routes.rcu(|routes| {
-            let mut routes = BTreeMap::clone(routes);
-            routes.entry(peer).or_default()[link as usize] = Some(Arc::clone(&handle));
-            routes
-        });
-        self.publish(&roster);
-        drop(roster);
-        self.changed();
-        self.want_dial();
-        if link == Link::Request && !matches!(conflict, LinkConflict::Wins(_)) {
+        self.set_route(roster, peer, link, Some(Arc::clone(&handle)));
+        if new == Some(Link::Request) {
             if conflict != LinkConflict::First {
                 self.request_link_lost(services, peer);
             }
@@ -363,43 +357,46 @@ impl Hub {
     /// Unregisters a link that has ended.
     pub(super) fn link_down(&self, services: &Services, peer: NodeId, link: Link, serial: u64) {
         let mut roster = self.roster();
-        let was_present = roster.link_down(clock::monotonic_now(), peer, link, serial);
-        if was_present {
-            self.routes.rcu(|routes| {
-                let mut routes = BTreeMap::clone(routes);
-                if let Some(route) = routes.get_mut(&peer) {
-                    route[link as usize] = None;
-                }
-                routes
-            });
-        }
-        self.publish(&roster);
-        drop(roster);
-        self.changed();
-        self.want_dial();
-        if was_present && link == Link::Request {
-            self.request_link_lost(services, peer);
+        if roster.link_down(clock::monotonic_now(), peer, link, serial) {
+            self.set_route(roster, peer, link, None);
+            if link == Link::Request {
+                self.request_link_lost(services, peer);
+            }
         }
     }
 
     fn request_link_lost(&self, services: &Services, peer: NodeId) {
-        if let Ok(bulk) = self.route(peer, Link::Bulk) {
-            bulk.doubt();
-        }
+        self.signal(peer, Link::Bulk, LinkSignal::Doubt);
         services.link(peer, false);
     }
 
-    /// Ends the links to `peer` with these serials.
-    pub(super) fn end(&self, serials: impl IntoIterator<Item = u64>, peer: NodeId) {
-        serials.into_iter().for_each(|serial| self.with_handle(serial, peer, LinkHandle::end));
+    fn signal(&self, peer: NodeId, link: Link, signal: LinkSignal) {
+        if let Ok(handle) = self.route(peer, link) {
+            handle.signal(signal);
+        }
     }
 
-    fn with_handle(&self, serial: u64, peer: NodeId, act: impl FnOnce(&LinkHandle)) {
-        let routes = self.routes.load();
-        let mut handles = routes.get(&peer).into_iter().flatten().flatten();
-        if let Some(handle) = handles.find(|handle| handle.serial() == serial) {
-            act(handle);
-        }
+    /// The current links to `peer`, except those to the process `spared`.
+    fn handles(&self, peer: NodeId, spared: Option<u64>) -> impl Iterator<Item = Arc<LinkHandle>> + use<> {
+        let links = self.routes.load().get(&peer).cloned().unwrap_or_default();
+        links.into_iter().flatten().filter(move |handle| Some(handle.run()) != spared)
+    }
+
+    /// The roster is locked meanwhile, so that routes change in the order in which links do.
+    fn set_route(
+        &self,
+        roster: MutexGuard<'_, Roster>,
+        peer: NodeId,
+        link: Link,
+        to: Option<Arc<LinkHandle>>,
+    ) {
+        let mut routes = BTreeMap::clone(&self.routes.load());
+        routes.entry(peer).or_default()[link as usize] = to;
+        self.routes.store(Arc::new(routes));
+        self.publish(&roster);
+        drop(roster);
+        self.changed();
+        self.want_dial();
     }
 
     /// Marks the link states for publication at the next tick.
@@ -431,41 +428,4 @@ pub struct Traffic {
     pub frames_received: u64,
     /// Bytes of these frames, after TLS.
     pub bytes_received: u64,
-}
-
-/// The live counters behind [`Traffic`].
-#[derive(Default)]
-pub(super) struct Counters {
-    frames_sent: AtomicU64,
-    bytes_sent: AtomicU64,
-    writes: AtomicU64,
-    frames_received: AtomicU64,
-    bytes_received: AtomicU64,
-}
-
-impl Counters {
-    /// Counts frames that are sent in one write.
-    pub(super) fn sent(&self, frames: u64, bytes: usize) {
-        self.frames_sent.fetch_add(frames, Ordering::Relaxed);
-        self.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.writes.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts received frames.
-    pub(super) fn received(&self, frames: u64, bytes: usize) {
-        self.frames_received.fetch_add(frames, Ordering::Relaxed);
-        self.bytes_received.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    /// The current counts.
-    pub(super) fn snapshot(&self) -> Traffic {
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Traffic {
-            frames_sent: read(&self.frames_sent),
-            bytes_sent: read(&self.bytes_sent),
-            writes: read(&self.writes),
-            frames_received: read(&self.frames_received),
-            bytes_received: read(&self.bytes_received),
-        }
-    }
 }

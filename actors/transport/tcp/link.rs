@@ -2,7 +2,7 @@
 //! other task. All messages queued since the last poll go out in one write.
 
 use super::buffers::{Incoming, Unsent};
-use super::handle::LinkHandle;
+use super::handle::{LinkHandle, LinkSignal};
 use super::hub::Hub;
 use crate::connection::{Effect, LATE, LinkError, LinkProtocol, not_understood};
 use crate::frame::{self, Head, Read};
@@ -16,7 +16,7 @@ use futures_util::{FutureExt, StreamExt};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
@@ -56,11 +56,10 @@ pub(super) struct LinkTask {
     link: Link,
     handle: Arc<LinkHandle>,
     stream: TlsStream<TcpStream>,
-    /// `None` once it is closed.
-    connection: Option<LinkProtocol<OnOutcome>>,
+    connection: LinkProtocol<OnOutcome>,
     incoming: Incoming,
     unsent: Unsent,
-    serving: FuturesUnordered<ServingRequest>,
+    serving: FuturesUnordered<BoxFuture<'static, FinishedRequest>>,
     tick: Pin<Box<Sleep>>,
     /// The number of the newest liveness probe, and the number of the ping that carries it.
     probe: (u64, u64),
@@ -101,8 +100,7 @@ impl LinkTask {
     ) -> LinkTask {
         let LinkSocket { stream, incoming, unsent } = socket;
         let is_leading = hub.own() < peer;
-        let connection =
-            Some(LinkProtocol::new(clock::monotonic_now(), version, hub.timeouts(), link, is_leading));
+        let connection = LinkProtocol::new(clock::monotonic_now(), version, hub.timeouts(), link, is_leading);
         LinkTask {
             hub,
             services,
@@ -134,7 +132,7 @@ impl LinkTask {
 
     fn run_once(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
         self.run_timers(cx)?;
-        self.probe_peer()?;
+        self.probe_peer();
         self.read(cx)?;
         while let Poll::Ready(Some(done)) = self.serving.poll_next_unpin(cx) {
             self.answer(done);
@@ -145,7 +143,7 @@ impl LinkTask {
         if self.is_closing()
             && self.closes.is_none()
             && is_done()
-            && (self.hub.is_stopping() || !self.connection()?.pending().is_any_waiting())
+            && (self.hub.is_stopping() || !self.connection.pending().is_any_waiting())
         {
             // This tells the peer that its requests on the wire are not executed. The peer closes the link: closing a
             // socket with unread bytes here would reset it, and could discard the last answers.
@@ -162,67 +160,62 @@ impl LinkTask {
     }
 
     fn is_current(&self) -> Result<(), LinkEnd> {
-        if self.handle.has_ended() { Err(LinkEnd::Replaced) } else { Ok(()) }
-    }
-
-    fn connection(&mut self) -> Result<&mut LinkProtocol<OnOutcome>, LinkEnd> {
-        self.connection.as_mut().ok_or(LinkEnd::Closed)
+        if self.handle.take(LinkSignal::End) { Err(LinkEnd::Replaced) } else { Ok(()) }
     }
 
     /// Sends a ping if a liveness probe is waiting.
-    fn probe_peer(&mut self) -> Result<(), LinkEnd> {
+    fn probe_peer(&mut self) {
         let asked = self.handle.newest_probe();
         if asked > self.probe.0 {
-            let sent_us = self.connection()?.ping(clock::monotonic_now());
+            let sent_us = self.connection.ping(clock::monotonic_now());
             self.probe = (asked, sent_us);
             self.ping(sent_us);
         }
-        Ok(())
     }
 
     fn ping(&mut self, sent_us: u64) {
         // The side that joins a cluster last names it to a peer that has one.
         let cluster = self.hub.cluster().filter(|_| !self.has_named_cluster);
         self.has_named_cluster |= cluster.is_some();
-        let condition = self.hub.condition();
+        let condition = self.hub.condition(self.services.commit_ms());
         self.send(OutgoingMessage::Link(Head::Ping { sent_us, cluster, condition }));
     }
 
     fn run_timers(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
         self.is_current()?;
-        if self.retires.is_none() && self.handle.is_retired() {
+        if self.handle.take(LinkSignal::Retire) {
             self.retires = Some(Instant::now() + Duration::from_millis(RETIRED_LINK_MS));
         }
-        if self.handle.take_doubt() {
-            self.connection()?.doubt(clock::monotonic_now())?;
+        if self.handle.take(LinkSignal::Doubt) {
+            self.connection.doubt(clock::monotonic_now())?;
         }
         while self.tick.as_mut().poll(cx).is_ready() {
             let now = clock::monotonic_now();
-            let due = self.connection()?.tick(now)?;
+            let due = self.connection.tick(now)?;
             for recipient in due.expired {
                 recipient(Err(UnknownOutcome::Deadline.into()));
             }
-            let grace = self.connection()?.grace(now);
+            let grace = self.connection.grace(now);
             let late = self.handle.outbox().expired(now, grace);
             late.into_iter().for_each(|recipient| recipient(Err(LATE)));
             if let Some(sent_us) = due.ping {
                 self.ping(sent_us);
             }
             if self.link == Link::Request {
-                let is_suspected = self.connection()?.is_suspected(now);
-                let is_backlogged = self.connection()?.is_backlogged(now);
+                let is_suspected = self.connection.is_suspected(now);
+                let is_backlogged = self.connection.is_backlogged(now);
                 self.hub.roster().note(self.peer, |state| {
                     state.is_suspected |= is_suspected;
                     state.is_backlogged = is_backlogged;
                 });
                 self.hub.publish_soon();
             }
-            let allowance = self.connection()?.allowance();
+            let allowance = self.connection.allowance();
             if self.closes.is_some_and(|end| end + allowance <= Instant::now()) {
                 return Err(LinkEnd::Replaced);
             }
             self.report_bytes();
-            let pause = self.connection()?.until_tick(now);
+            let pause = self.connection.until_tick(now);
             self.tick.as_mut().reset(Instant::now() + pause);
         }
         Ok(())
@@ -259,14 +252,13 @@ impl LinkTask {
 
     fn take_frames(&mut self) -> Result<(), LinkEnd> {
         let now = clock::monotonic_now();
-        self.connection()?.heard(now);
+        self.connection.heard(now);
         let mut incoming = std::mem::take(&mut self.incoming);
         let answer_bytes = self.handle.outbox().answer_bytes();
         let mut frames = 0;
         let unread_bytes = incoming.bytes().len();
         loop {
             self.is_current()?;
-            let connection = self.connection()?;
             let effect = match frame::read(incoming.bytes()).map_err(LinkError::from)? {
                 Read::Incomplete => break,
                 Read::Unknown { kind, bytes } => {
@@ -276,7 +268,7 @@ impl LinkTask {
                 Read::Frame(frame) => {
                     let bytes = frame.bytes;
                     frames += 1;
-                    let effect = connection.receive(now, frame, answer_bytes)?;
+                    let effect = self.connection.receive(now, frame, answer_bytes)?;
                     incoming.take(bytes);
                     effect
                 }
@@ -285,9 +277,11 @@ impl LinkTask {
                 self.run(effect)?;
             }
         }
-        self.connection()?.set_within_frame(!incoming.bytes().is_empty());
+        self.connection.set_within_frame(!incoming.bytes().is_empty());
         let taken_bytes = unread_bytes - incoming.bytes().len();
-        self.hub.traffic().received(frames, taken_bytes);
+        let mut traffic = self.hub.traffic();
+        traffic.frames_received += frames;
+        traffic.bytes_received += taken_bytes as u64;
         self.received_bytes += taken_bytes as u64;
         self.incoming = incoming;
         Ok(())
@@ -297,18 +291,13 @@ impl LinkTask {
         match effect {
             Effect::Serve { id, subsystem, body, deadline, origin } => {
                 let body_bytes = body.len();
-                let answer = match self.is_closing() {
+                let started = match self.is_closing() {
                     true => Err(Refusal::Stopping),
                     false => self.services.serve(self.peer, subsystem, origin, body),
                 };
-                let started = match answer {
-                    Ok(answer) => ServingRequest::start(&self.hub, id, body_bytes, deadline, answer),
-                    Err(refusal) => Ok(FinishedRequest::refused(id, body_bytes, refusal)),
-                };
                 match started {
-                    Ok(done) => self.answer(done),
-                    // It is polled later in this same poll of the task, which registers the waker.
-                    Err(served) => self.serving.push(served),
+                    Ok(answer) => self.serve(id, body_bytes, deadline, answer),
+                    Err(refusal) => self.answer((id, body_bytes, Some(Err(refusal)))),
                 }
             }
             Effect::Tell { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
@@ -322,7 +311,7 @@ impl LinkTask {
                 }
                 let pings = self.hub.ping_counts().count_ping(self.peer);
                 self.send(OutgoingMessage::Link(Head::Pong { sent_us, pings }));
-                if let Some(own_us) = self.connection()?.ping_with_pong(clock::monotonic_now()) {
+                if let Some(own_us) = self.connection.ping_with_pong(clock::monotonic_now()) {
                     self.ping(own_us);
                 }
                 self.hub.roster().note(self.peer, |state| state.condition = condition);
@@ -337,7 +326,7 @@ impl LinkTask {
                 if self.link != Link::Request {
                     return Ok(());
                 }
-                let times = self.connection()?.round_trip();
+                let times = self.connection.round_trip();
                 let round_trip_us = times.smoothed_us();
                 let answer_p95_us = times.answer_p95_us();
                 self.hub.roster().note(self.peer, |state| {
@@ -362,13 +351,27 @@ impl LinkTask {
         });
     }
 
-    fn answer(&mut self, done: FinishedRequest) {
-        if let Some(connection) = &mut self.connection {
-            connection.served(done.body_bytes, done.answer.is_some());
+    /// A request that finishes at once needs no slot and no timer. Another one is polled again in this same poll of the
+    /// task, which registers the waker.
+    fn serve(&mut self, id: u64, body_bytes: usize, deadline: Duration, mut answer: PendingAnswer) {
+        if let Some(answer) = (&mut answer).now_or_never() {
+            return self.answer((id, body_bytes, Some(answer)));
         }
-        self.send(match done.answer {
-            Some(answer) => OutgoingMessage::Answer { id: done.id, answer },
-            None => OutgoingMessage::Link(Head::Expired { id: done.id }),
+        let hub = Arc::clone(&self.hub);
+        self.serving.push(Box::pin(async move {
+            tokio::select! {
+                biased;
+                answer = answer => (id, body_bytes, Some(answer)),
+                () = time_is_up(hub, deadline) => (id, body_bytes, None),
+            }
+        }));
+    }
+
+    fn answer(&mut self, (id, body_bytes, answer): FinishedRequest) {
+        self.connection.served(body_bytes, answer.is_some());
+        self.send(match answer {
+            Some(answer) => OutgoingMessage::Answer { id, answer },
+            None => OutgoingMessage::Link(Head::Expired { id }),
         });
     }
 
@@ -384,17 +387,17 @@ impl LinkTask {
             }
         };
         let now = clock::monotonic_now();
-        if self.connection()?.wrote(now, is_blocked) {
+        if self.connection.wrote(now, is_blocked) {
             self.hub.record_backlog(now);
         }
-        if is_blocked || self.connection()?.pending().is_any_waiting() {
+        if is_blocked || self.connection.pending().is_any_waiting() {
             self.tick_soon();
         }
         Ok(())
     }
 
     fn encode_round(&mut self) -> Result<(), LinkEnd> {
-        let Some(connection) = &mut self.connection else { return Err(LinkEnd::Closed) };
+        let connection = &mut self.connection;
         let cluster = self.hub.format().max(Some(FormatVersion(connection.version())));
         let FormatVersion(version) = agree(cluster, SUPPORTED, self.handle.program())
             .map_err(|mismatch| LinkError::Goodbye(Goodbye::OtherVersion(mismatch)))?;
@@ -403,7 +406,10 @@ impl LinkTask {
             self.handle.outbox().fill(clock::monotonic_now(), version, connection.pending(), frames);
         connection.record_encoded(&encoded);
         if encoded.frames > 0 {
-            self.hub.traffic().sent(encoded.frames, frames.len());
+            let mut traffic = self.hub.traffic();
+            traffic.frames_sent += encoded.frames;
+            traffic.bytes_sent += frames.len() as u64;
+            traffic.writes += 1;
             self.sent_bytes += frames.len() as u64;
         }
         encoded.late.into_iter().for_each(|recipient| recipient(Err(LATE)));
@@ -417,57 +423,15 @@ impl Drop for LinkTask {
         let why = if self.hub.is_stopping() { NotSent::Stopping } else { NotSent::NoLink };
         let queued = self.handle.outbox().close(why);
         queued.into_iter().for_each(|recipient| recipient(Err(why.into())));
-        if let Some(connection) = self.connection.take() {
-            let (recipients, error) = connection.close();
-            recipients.for_each(|recipient| recipient(Err(error)));
-        }
+        let (recipients, error) = self.connection.close();
+        recipients.for_each(|recipient| recipient(Err(error)));
         self.report_bytes();
         self.hub.link_down(&self.services, self.peer, self.link, self.handle.serial());
     }
 }
 
-type RequestResult = Result<Bytes, Refusal>;
-
-pub(super) struct FinishedRequest {
-    pub(super) id: u64,
-    pub(super) body_bytes: usize,
-    /// `None` if the deadline passed first.
-    pub(super) answer: Option<RequestResult>,
-}
-
-impl FinishedRequest {
-    pub(super) fn refused(id: u64, body_bytes: usize, refusal: Refusal) -> FinishedRequest {
-        FinishedRequest { id, body_bytes, answer: Some(Err(refusal)) }
-    }
-}
-
-/// A peer's request that is being served.
-struct ServingRequest {
-    id: u64,
-    body_bytes: usize,
-    answer: PendingAnswer,
-    time_is_up: BoxFuture<'static, ()>,
-}
-
-impl ServingRequest {
-    /// Starts serving a request. One that finishes at once needs no slot and no timer.
-    fn start(
-        hub: &Arc<Hub>,
-        id: u64,
-        body_bytes: usize,
-        deadline: Duration,
-        mut answer: PendingAnswer,
-    ) -> Result<FinishedRequest, ServingRequest> {
-        // The caller polls a pending request again with a real waker.
-        match answer.poll_unpin(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(answer) => Ok(FinishedRequest { id, body_bytes, answer: Some(answer) }),
-            Poll::Pending => {
-                let time_is_up = time_is_up(Arc::clone(hub), deadline).boxed();
-                Err(ServingRequest { id, body_bytes, answer, time_is_up })
-            }
-        }
-    }
-}
+/// The id of a peer's request, the bytes of its body, and its answer unless the deadline has passed first.
+type FinishedRequest = (u64, usize, Option<Result<Bytes, Refusal>>);
 
 /// A request may wait for other peers in turn, as a forwarded write does.
 async fn time_is_up(hub: Arc<Hub>, deadline: Duration) {
@@ -476,19 +440,5 @@ async fn time_is_up(hub: Arc<Hub>, deadline: Duration) {
     while !left.is_zero() {
         tokio::time::sleep(left).await;
         left = hub.time_left(began.elapsed(), deadline);
-    }
-}
-
-impl Future for ServingRequest {
-    type Output = FinishedRequest;
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<FinishedRequest> {
-        let this = self.get_mut();
-        let answer = match this.answer.poll_unpin(cx) {
-            Poll::Ready(answer) => Some(answer),
-            Poll::Pending if this.time_is_up.as_mut().poll(cx).is_ready() => None,
-            Poll::Pending => return Poll::Pending,
-        };
-        Poll::Ready(FinishedRequest { id: this.id, body_bytes: this.body_bytes, answer })
     }
 }

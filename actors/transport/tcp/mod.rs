@@ -32,7 +32,7 @@ use hub::Hub;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 use tls::Tls;
@@ -41,6 +41,7 @@ use troupe_base::clock;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{CONNECT_MS_MAX, PEER_ADDR_BYTES_MAX, REQUEST_DEADLINE_MS_MAX};
+use troupe_base::lock;
 use troupe_base::request_context::RequestOrigin;
 
 /// The identity and initial peers of a node's transport.
@@ -117,7 +118,7 @@ impl Tcp {
     /// # Errors
     /// If a thread cannot be started.
     pub fn start(self: &Arc<Self>, services: Services) -> io::Result<()> {
-        let port = self.port.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let port = lock(&self.port).take();
         let Some((tls, listener)) = port else { return Ok(()) };
         let handshake = Handshake::new(Arc::clone(&self.hub), services, tls);
         self.stopped.send_replace(false);
@@ -235,8 +236,8 @@ impl Tcp {
 
     /// Ends the links to `node`, drops its learned addresses and rejects it from now on.
     pub fn forget(&self, node: NodeId) {
-        let serials = self.hub.roster().remove(node);
-        self.hub.end(serials, node);
+        self.hub.roster().remove(node);
+        self.hub.end_links(node, None);
         self.hub.publish_soon();
         self.hub.changed();
     }
@@ -266,7 +267,7 @@ impl Tcp {
 
     /// The traffic on all links since the start.
     pub fn traffic(&self) -> Traffic {
-        self.hub.traffic().snapshot()
+        *self.hub.traffic()
     }
 
     /// Subscribes to changes of [`Tcp::known`], except its ping counts. Spurious notifications are possible.
@@ -278,7 +279,7 @@ impl Tcp {
     pub async fn stop(&self) {
         self.hub.stop();
         // If the transport never started, dropping the listener closes the port.
-        drop(self.port.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(lock(&self.port).take());
         let mut stopped = self.stopped.subscribe();
         // An error means that the threads are already gone.
         let _ = stopped.wait_for(|is_stopped| *is_stopped).await;

@@ -21,6 +21,8 @@ enum Dropped {
     ToServer,
     ToDialer,
     Both,
+    /// Both, from the first packet on that a tunnel would drop.
+    LargePackets,
 }
 
 /// A proxy between two nodes.
@@ -79,7 +81,8 @@ async fn carry(
             Ok(0) | Err(_) => 0,
             Ok(count) => count,
         };
-        if cut.contains(&*dropped.borrow_and_update()) {
+        let dropping = *dropped.borrow_and_update();
+        if cut.contains(&dropping) || (dropping == Dropped::LargePackets && count > 1380) {
             // The connection is as good as lost: TCP cannot leave out bytes.
             std::future::pending::<()>().await;
         }
@@ -198,4 +201,28 @@ async fn on_a_thin_link_long_requests_outlast_their_deadlines_and_a_small_one_pa
     assert_eq!(wait_for_peers(&*dialer.tcp, Duration::from_secs(3), first).await, Some(refused.clone()));
     assert_eq!(second.await, refused);
     assert_eq!(dialer.tcp.time_left(5 * TIMEOUT, TIMEOUT), Duration::ZERO, "a backlog excuses only so much");
+}
+
+/// Regression: the link returned after each large request, and was trusted with the next one.
+#[tokio::test]
+#[ignore = "slow: run `.ci/run`"]
+async fn a_link_that_loses_large_packets_stays_on_probation_and_carries_small_requests() {
+    let timeouts = LinkTimeouts { ping: Duration::from_secs(1), ..LinkTimeouts::default() };
+    let config = |number| NodeConfig { advertises_addr: false, timeouts, ..NodeConfig::of(number) };
+    let server = TcpNode::start(config(1));
+    let network = Network::to(server.addr.clone(), Duration::ZERO).await;
+    let peers = vec![PeerAddr { node: None, addr: network.addr.clone() }];
+    let dialer = TcpNode::start(NodeConfig { peers, ..config(2) });
+    let id = server.node.id;
+    dialer.reaches(id).await;
+    network.dropped.send_replace(Dropped::LargePackets);
+    let large = dialer.tcp.request(id, Link::Request, Subsystem::Merge, vec![0; 3000].into(), TIMEOUT);
+    assert_eq!(large.await, Err(UnknownOutcome::LinkLost.into()));
+    let failures = || server.tcp.links()[&dialer.node.id].probation.failures(monotonic_now());
+    let keeps_failing = async {
+        while failures() < 4 || dialer.node.ask(id, "small").await.is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(6 * TIMEOUT, keeps_failing).await.expect("the bulk link tries a large packet");
 }

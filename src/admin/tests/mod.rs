@@ -50,6 +50,7 @@ pub(super) struct FixedNode {
     /// Whether no shard has enough replicas.
     is_alone: Mutex<bool>,
     is_peer_full: Mutex<bool>,
+    link_losses: Mutex<u32>,
     is_removed: Mutex<bool>,
     /// Those of its jobs.
     findings: Mutex<Vec<Finding>>,
@@ -151,6 +152,7 @@ impl RunningNode for FixedNode {
             hostname: text("host-b"),
             clock_ahead_ms: state.map(|_| -61_000),
             disk: if *self.is_peer_full.lock().unwrap() { DiskState::Full } else { DiskState::Writable },
+            link_losses: *self.link_losses.lock().unwrap(),
             link: Some(crate::model::LinkResp {
                 round_trip_micros: 50_000,
                 sent_bytes: 1,

@@ -207,6 +207,16 @@ async fn a_running_node_without_a_link_is_not_to_be_started_or_replaced() {
 }
 
 #[actix_rt::test]
+async fn the_finding_about_a_link_that_keeps_failing_names_the_mtu() {
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
+    for (losses, expected) in [(4, false), (5, true)] {
+        *api.node.link_losses.lock().unwrap() = losses;
+        let said = findings(&api).await;
+        assert_eq!(said.iter().any(|(kind, text)| kind == "link_broken" && text.contains("MTU")), expected);
+    }
+}
+
+#[actix_rt::test]
 async fn connecting_reports_a_result_for_each_node() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let peers = [format!("{PEER}@b:1"), "b:1".to_owned(), "b".to_owned()];

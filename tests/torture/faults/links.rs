@@ -52,6 +52,12 @@ pub(super) fn leave_a_bridge(arena: &mut Arena, at: usize, rng: &mut StdRng) -> 
     Ok(())
 }
 
+/// One node is behind a tunnel that drops large packets. Handshakes and pings pass it.
+pub(super) fn narrow(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
+    change(arena, |from, to| from == at || to == at, |link| link.packet_bytes_max = Some(1380));
+    Ok(())
+}
+
 pub(super) fn delay(arena: &mut Arena, _: usize, rng: &mut StdRng) -> Result<(), String> {
     let delay = Duration::from_millis(rng.random_range(5..150));
     change(arena, |_, _| true, |link| link.delay = delay);

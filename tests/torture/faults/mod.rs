@@ -52,6 +52,7 @@ pub(crate) const ALL: &[Fault] = &[
     fault("cut-halves", Kind::Link, links::cut_halves, links::reconnect),
     fault("cut-one-way", Kind::Link, links::cut_one_way, links::reconnect),
     fault("bridge", Kind::Link, links::leave_a_bridge, links::reconnect),
+    fault("small-mtu", Kind::Link, links::narrow, links::reconnect),
     fault("delay", Kind::Link, links::delay, links::reconnect),
     fault("loss", Kind::Link, links::lose, links::reconnect),
     fault("reorder", Kind::Link, links::reorder, links::reconnect),
@@ -62,6 +63,7 @@ pub(crate) const ALL: &[Fault] = &[
     fault("power-cut", Kind::Node, power::cut, processes::start),
     fault("power-cut-all", Kind::Node, power::cut_all, nothing),
     fault("stalled-disk", Kind::Node, power::stall, power::resume),
+    fault("slow-flushes", Kind::Node, power::slow_down, power::resume),
     fault("failed-write", Kind::Node, power::fail, power::cut_after_failure),
     fault("limits", Kind::Node, machines::limit, machines::unlimit),
     fault("wipe", Kind::Data, disks::wipe, processes::start_recovering),
@@ -79,7 +81,7 @@ pub(crate) const ALL: &[Fault] = &[
 ];
 
 pub(crate) fn needs_volatile_disks(name: &str) -> bool {
-    matches!(name, "power-cut" | "power-cut-all" | "stalled-disk" | "failed-write")
+    matches!(name, "power-cut" | "power-cut-all" | "stalled-disk" | "slow-flushes" | "failed-write")
 }
 
 /// Whether the fault cannot share a run with `full-disk`, whose file systems are in memory.

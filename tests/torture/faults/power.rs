@@ -26,8 +26,16 @@ pub(super) fn stall(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), 
     Ok(())
 }
 
+/// Each flush of the disk takes a little less than a stall.
+pub(super) fn slow_down(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+    arena.hinder(at);
+    disks(arena).delay_flushes(at, Duration::from_millis(rng.random_range(600..950)));
+    Ok(())
+}
+
 pub(super) fn resume(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     disks(arena).resume();
+    disks(arena).delay_flushes(at, Duration::ZERO);
     arena.unhinder(at);
     Ok(())
 }

@@ -95,6 +95,11 @@ impl VolatileDisks {
         self.order(&Order::SlowDownFlushes { time });
     }
 
+    /// From now on, each flush of this disk takes this much longer than those of the others.
+    pub(crate) fn delay_flushes(&self, at: usize, time: Duration) {
+        self.order(&Order::DelayFlushes { device: self.device(at), time });
+    }
+
     pub(crate) fn resume(&self) {
         self.order(&Order::Resume);
     }

@@ -29,6 +29,7 @@ pub(super) enum Order {
     Stall { devices: Vec<u64>, flushes: u64 },
     CountFlushes,
     SlowDownFlushes { time: Duration },
+    DelayFlushes { device: u64, time: Duration },
     Resume,
     FailWrite { device: u64, text: String },
     IgnoreFlushes { device: u64 },
@@ -41,6 +42,8 @@ struct Server {
     last_inode: u64,
     stall: Stall,
     flush_time: Duration,
+    /// What the flushes of single devices take in addition.
+    delays: BTreeMap<u64, Duration>,
 }
 
 #[derive(Default)]
@@ -66,6 +69,7 @@ pub(crate) fn run() {
         last_inode: fuse::ROOT,
         stall: Stall::default(),
         flush_time: Duration::ZERO,
+        delays: BTreeMap::new(),
     }));
     let obey = |order| server.lock().expect("no panic").obey(order);
     let shared = Arc::clone(&server);
@@ -102,6 +106,7 @@ impl Server {
             }
             Order::CountFlushes => {}
             Order::SlowDownFlushes { time } => self.flush_time = time,
+            Order::DelayFlushes { device, time } => _ = self.delays.insert(device, time),
             Order::Resume => self.replace_stall(Stall::default()),
             Order::FailWrite { device, text } => self.device(device).failing_text = Some(text),
             Order::IgnoreFlushes { device } => self.device(device).ignores_flushes = true,
@@ -128,8 +133,9 @@ impl Server {
                     }
                 }
                 device.flush();
-                if !self.flush_time.is_zero() {
-                    return self.confirm_flush_later(id);
+                let time = self.flush_time + self.delays.get(&inode).copied().unwrap_or_default();
+                if !time.is_zero() {
+                    return self.confirm_flush_later(id, time);
                 }
                 Ok(Vec::new())
             }
@@ -138,9 +144,8 @@ impl Server {
     }
 
     /// The other disks are served meanwhile.
-    fn confirm_flush_later(&self, id: u64) {
+    fn confirm_flush_later(&self, id: u64, time: Duration) {
         let fuse = Arc::clone(&self.fuse);
-        let time = self.flush_time;
         std::thread::spawn(move || {
             std::thread::sleep(time);
             fuse.reply(id, Ok(&[]));

@@ -4,6 +4,7 @@ mod batches;
 mod conditional;
 mod deleted_runs;
 mod expiries;
+mod half_broken;
 mod hangs;
 mod holds;
 mod index;

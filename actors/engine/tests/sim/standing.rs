@@ -1,4 +1,4 @@
-//! Standing conditions: distance, thin uplinks, slow disks and a wrong clock. Unlike a fault, such a condition lasts from the
+//! Standing conditions: distance, thin uplinks, slow disks, a wrong clock and a half-broken node. Unlike a fault, such a condition lasts from the
 //! first message of a run to its last check. These runs have seeds of their own.
 
 use crate::check;
@@ -30,11 +30,19 @@ pub(crate) enum StandingCondition {
     ThinUplink,
     SlowFlush,
     WrongClock,
+    /// The first node alone has slow flushes, and its links lose large messages until the faults end.
+    HalfBroken,
 }
 
 impl StandingCondition {
-    pub(crate) const ALL: [StandingCondition; 5] =
-        [Self::Distant, Self::Triangle, Self::ThinUplink, Self::SlowFlush, Self::WrongClock];
+    pub(crate) const ALL: [StandingCondition; 6] = [
+        Self::Distant,
+        Self::Triangle,
+        Self::ThinUplink,
+        Self::SlowFlush,
+        Self::WrongClock,
+        Self::HalfBroken,
+    ];
 
     /// The condition of a fresh seed. Half of the seeds have none.
     pub(crate) fn of_seed(seed: u64) -> StandingCondition {
@@ -56,9 +64,9 @@ impl StandingCondition {
         if self == Self::ThinUplink { bytes as u64 * 8_000_000 / UPLINK_BITS_PER_S } else { 0 }
     }
 
-    /// What each flush takes at least.
-    pub(crate) fn flush_us(self) -> u64 {
-        if self == Self::SlowFlush { FLUSH_US } else { 0 }
+    /// What each flush of a node takes at least.
+    pub(crate) fn flush_us(self, node: usize) -> u64 {
+        if self == Self::SlowFlush || (self == Self::HalfBroken && node == 0) { FLUSH_US } else { 0 }
     }
 
     /// How far a node's clock is ahead. One of the first three nodes is ahead of all others, or behind them.
@@ -82,6 +90,11 @@ fn a_cluster_keeps_every_promise_under_each_standing_condition() {
 #[test]
 fn conditional_writes_keep_every_promise_under_each_standing_condition() {
     check_each(CONDITIONAL, StandingCondition::WrongClock);
+}
+
+#[test]
+fn conditional_writes_keep_every_promise_beside_a_half_broken_node() {
+    check(CONDITIONAL, 1, &Shape { standing: StandingCondition::HalfBroken, ..Shape::whole() });
 }
 
 /// A short test run tries only the condition `sampled`.

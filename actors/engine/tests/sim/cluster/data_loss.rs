@@ -163,7 +163,7 @@ impl Cluster {
                     self.tell(node, to, Tell::Membership(body));
                 }
                 Effect::Save(state) => {
-                    let delay_us = self.random.between(50, 20_000) + self.shape.standing.flush_us();
+                    let delay_us = self.random.between(50, 20_000) + self.shape.standing.flush_us(node);
                     self.inside(node, delay_us, Inside::DataLoss(DataLossStep::Written(Box::new(state))));
                 }
                 Effect::VoidAcks(peer) => {

@@ -182,6 +182,9 @@ impl Cluster {
         let is_doubled = body.may_come_twice() && self.random.percent(5);
         let is_steady = !self.shape.has(Part::LostMessages)
             || matches!(body, Body::Tell(Tell::Signal { .. } | Tell::Unsubscribe { .. }));
+        if !is_steady && body.bytes() == LARGE_MESSAGE_BYTES && self.network.loses_large_messages(from, to) {
+            return;
+        }
         let departure_us = self.network.departure_us(self.scheduler.now_us(), from, body.bytes());
         for _ in 0..1 + u64::from(is_doubled) {
             let delay_us = self.network.travel_us(&mut self.random, from, to, is_steady);

@@ -112,7 +112,7 @@ impl Cluster {
                         2..12 => 20_000,
                         _ => 1_000,
                     };
-                    let delay_us = self.random.between(1, duration_us) + self.shape.standing.flush_us();
+                    let delay_us = self.random.between(1, duration_us) + self.shape.standing.flush_us(node);
                     if let Some(process) = &mut self.machines[node].process {
                         process.lane.begins(group);
                     }

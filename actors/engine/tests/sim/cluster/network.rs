@@ -8,6 +8,8 @@ pub(crate) struct Network {
     /// The senders and receivers between which all messages are lost.
     cuts: BTreeSet<(usize, usize)>,
     lost_percent: u64,
+    /// The node whose links lose large messages.
+    tunnelled: Option<usize>,
     slow_us_max: u64,
     standing: StandingCondition,
     /// When each node's uplink will have sent what waits for it.
@@ -19,6 +21,7 @@ impl Network {
         Network {
             lost_percent: *random.pick(&[0, 1, 10, 30]),
             slow_us_max: *random.pick(&[1_000, 20_000, 300_000]),
+            tunnelled: (standing == StandingCondition::HalfBroken).then_some(0),
             ..Network::steady(standing)
         }
     }
@@ -28,6 +31,7 @@ impl Network {
         Network {
             cuts: BTreeSet::new(),
             lost_percent: 0,
+            tunnelled: None,
             slow_us_max: 1_000,
             standing,
             uplinks_free_us: BTreeMap::new(),
@@ -57,6 +61,10 @@ impl Network {
         *free_us - now_us
     }
 
+    pub(crate) fn loses_large_messages(&self, from: usize, to: usize) -> bool {
+        from != to && self.tunnelled.is_some_and(|node| node == from || node == to)
+    }
+
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cuts.contains(&(from, to))
     }
@@ -74,6 +82,7 @@ impl Network {
     pub(crate) fn settle(&mut self) {
         self.reconnect();
         self.lost_percent = 0;
+        self.tunnelled = None;
         self.slow_us_max = self.slow_us_max.min(1_000);
     }
 }

@@ -1,0 +1,177 @@
+//! A node that answers its peers and is unfit to lead, under a seed and in paused time. The clients of the other nodes may
+//! wait no longer than they would for a dead one.
+
+use crate::conditional::{Leading, operation};
+use crate::queues::{GAP_MAX, simulate};
+use crate::seeded::seeds;
+use futures_util::future::{join, join_all};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use std::cell::RefCell;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+use troupe_base::limits::PROBATION_S;
+use troupe_base::mutation::Mutation;
+use troupe_causality::Value;
+use troupe_quorum::message::transaction::ItemAction;
+use troupe_shard::WriteError;
+use troupe_test_engines::{Cluster, partition};
+use troupe_test_kit::effort::tried;
+
+/// Longer than two probations, if the second one were not prolonged.
+const FAULT: Duration = Duration::from_secs(30);
+
+const TUNNEL_BYTES: usize = 1380;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Trouble {
+    /// The leader's flushes take this many milliseconds.
+    SlowLeader(u64),
+    /// Those of all nodes do.
+    SlowDisks(u64),
+    /// All links of the leader drop large packets.
+    Tunnel,
+    /// Only its link to the next leader does.
+    TunnelToOne,
+}
+
+/// What the clients of the sound nodes have seen.
+#[derive(Default, Debug)]
+struct Observed {
+    /// The longest time without a success at one client.
+    gap: Duration,
+    /// The slowest request, with its repetitions, that began in the last half of the run.
+    settled: Duration,
+    /// The most unknown outcomes at one client.
+    unknown: usize,
+    /// Whether the first leader has the shard at the end.
+    has_stayed: bool,
+}
+
+/// The number in the ballots of the shard's present leader.
+fn leader(cluster: &Cluster) -> u64 {
+    let promises = cluster.nodes.iter().map(|node| node.shards.register(partition("pk").shard()).promised);
+    promises.max().expect("there are nodes").leader
+}
+
+async fn set(cluster: &Cluster, node: usize) -> Result<(), WriteError> {
+    let set = ItemAction::Set(Value::Bytes(vec![b'v'; 3000].into()));
+    cluster.decide(node, vec![operation(&node.to_string(), Some(set))]).await.map(drop)
+}
+
+fn strike(cluster: &Cluster, trouble: Trouble) {
+    let leaders = cluster.leaders();
+    let first = &cluster.nodes[leaders[0]];
+    let tunnel = |to| cluster.network.drop_above(first.id, to, TUNNEL_BYTES);
+    match trouble {
+        Trouble::SlowLeader(ms) => first.disk.set_flush(Duration::from_millis(ms)),
+        Trouble::SlowDisks(ms) => {
+            cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(ms)))
+        }
+        Trouble::Tunnel => cluster.nodes.iter().for_each(|node| tunnel(node.id)),
+        Trouble::TunnelToOne => tunnel(cluster.nodes[leaders[1]].id),
+    }
+}
+
+async fn play(cluster: &Cluster, trouble: Trouble, seed: u64) -> Observed {
+    let random = RefCell::new(StdRng::seed_from_u64(seed));
+    let draw = |bound_ms| Duration::from_millis(random.borrow_mut().random_range(1..bound_ms));
+    for (from, to) in (0..4).flat_map(|from| (0..4).map(move |to| (from, to))) {
+        cluster.network.delay(cluster.nodes[from].id, cluster.nodes[to].id, draw(10));
+    }
+    cluster.network.measure_delays();
+    let first = cluster.leaders()[0];
+    set(cluster, first).await.expect("all are sound");
+    let before = leader(cluster);
+    let struck = Instant::now() + draw(1000);
+    let observed = RefCell::new(Observed::default());
+    let client = async |node: usize| {
+        let mut unknown = 0;
+        while Instant::now() < struck + FAULT {
+            sleep(draw(1000)).await;
+            let began = Instant::now();
+            while let Err(error) = set(cluster, node).await {
+                unknown += usize::from(matches!(error, WriteError::Unknown(_)));
+                if began.elapsed() > FAULT {
+                    break;
+                }
+                sleep(draw(20)).await;
+            }
+            let mut observed = observed.borrow_mut();
+            observed.gap = observed.gap.max(began.elapsed());
+            observed.unknown = observed.unknown.max(unknown);
+            if began > struck + FAULT / 2 {
+                observed.settled = observed.settled.max(began.elapsed());
+            }
+        }
+    };
+    let fault = async {
+        sleep_until(struck).await;
+        strike(cluster, trouble);
+    };
+    join(join_all((0..4).filter(|node| *node != first).map(client)), fault).await;
+    Observed { has_stayed: leader(cluster) == before, ..observed.take() }
+}
+
+fn run(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> Observed {
+    let observed = simulate(3, mutation, async move |cluster| play(&cluster, trouble, seed).await);
+    println!("{trouble:?}, seed {seed}, {mutation:?}: {observed:?}");
+    observed
+}
+
+/// A lost link leaves the request on it unknown. The gap includes five transactions of 50 ms.
+fn is_kept(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> bool {
+    let Observed { gap, settled, unknown, .. } = run(trouble, seed, mutation);
+    let unknown_max = usize::from(matches!(trouble, Trouble::Tunnel | Trouble::TunnelToOne));
+    gap <= GAP_MAX + Duration::from_millis(250) && settled <= GAP_MAX / 10 && unknown <= unknown_max
+}
+
+fn check(troubles: &[Trouble]) {
+    let runs = troubles.iter().flat_map(|trouble| (0..seeds(3)).map(|seed| (*trouble, seed)));
+    let broken: Vec<_> = runs.filter(|(trouble, seed)| !is_kept(*trouble, *seed, None)).collect();
+    assert_eq!(broken, []);
+    assert!(!is_kept(troubles[0], 0, Some(Mutation::FailuresForgotten)));
+}
+
+#[test]
+fn a_leader_whose_disk_alone_is_slow_leads_last() {
+    check(
+        &tried(vec![800, 300, 950, 1500], vec![800]).into_iter().map(Trouble::SlowLeader).collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn a_leader_behind_a_tunnel_that_drops_large_packets_leads_last() {
+    check(&tried(vec![Trouble::Tunnel, Trouble::TunnelToOne], vec![Trouble::Tunnel]));
+}
+
+#[test]
+fn disks_that_are_all_slow_move_no_leader_for_good() {
+    for (ms, seed) in [300, 800].into_iter().flat_map(|ms| (0..seeds(3)).map(move |seed| (ms, seed))) {
+        let observed = run(Trouble::SlowDisks(ms), seed, None);
+        assert!(observed.has_stayed && observed.unknown == 0, "{observed:?}");
+    }
+}
+
+#[test]
+fn a_disk_that_has_recovered_leads_again_and_later_after_a_relapse() {
+    simulate(3, None, async |cluster| {
+        let first = cluster.leaders()[0];
+        set(&cluster, 3).await.expect("all are sound");
+        let own = leader(&cluster);
+        for term_s in [PROBATION_S[0], 2 * PROBATION_S[0]] {
+            strike(&cluster, Trouble::SlowLeader(800));
+            while leader(&cluster) == own {
+                set(&cluster, 3).await.expect("a majority is sound");
+            }
+            cluster.nodes[first].disk.set_flush(Duration::ZERO);
+            let recovered = Instant::now();
+            while leader(&cluster) != own {
+                assert!(recovered.elapsed().as_secs() < term_s + 5, "it does not lead again");
+                sleep(Duration::from_millis(500)).await;
+                set(&cluster, 3).await.expect("all are sound");
+            }
+            assert!(recovered.elapsed().as_secs() + 2 >= term_s, "{:?}", recovered.elapsed());
+        }
+    });
+}
