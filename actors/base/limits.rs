@@ -340,9 +340,21 @@ pub const CONDITIONAL_PAUSES_IN_DOUBT_MAX: usize = 12;
 /// others have decided writes after it. Then: 503, outcome unknown.
 pub const LINEAGE_LEADERS_MAX: usize = 4;
 
-/// Milliseconds that a lane may take for a commit before its node steps down as a leader. Stepping down without need
-/// costs a ballot and no request.
+/// Milliseconds that a lane may take for one commit, or for slow ones in a row, before its disk has failed. Stepping down
+/// without need costs a ballot and no request.
 pub const STALLED_AFTER_MS: u64 = 1000;
+
+/// Milliseconds from which a commit is slow. A transaction waits for some eight at its leader, far less than the promised 5 s.
+pub const SLOW_COMMIT_MS: u64 = 250;
+
+/// A replica leads last if its commits take that much longer than this many of a majority's. Equal disks differ less.
+pub const SLOW_COMMIT_FACTOR: u64 = 3;
+
+/// The first and the longest probation, in seconds. The first one outlasts the next loss of a link.
+pub const PROBATION_S: [u64; 2] = [10, 600];
+
+/// Bytes with which a node tries whether a link carries large packets: more than a packet of Ethernet holds.
+pub const LARGE_PACKET_BYTES: usize = 1500;
 
 /// Milliseconds that a lane may take for a commit before a sole replica holds conditional writes back until its end. A
 /// write in the lane cannot be withdrawn. Holding one back without need delays it by one commit.
@@ -1110,8 +1122,8 @@ pub const DIAL_HEAD_START_MS: u64 = 250;
 /// another node was found there. With the dial itself it stays below the 30 s within which a link is back.
 pub const DIAL_RECHECK_MS: u64 = 20_000;
 
-/// Milliseconds that the redundant one of two simultaneously dialed links stays open, so that its in-flight requests
-/// finish, plus [`LINK_ROUND_TRIPS`]. Requests still unanswered then fail as on any lost link.
+/// Milliseconds for which the redundant one of two simultaneously dialed links serves new requests, because the peer may not
+/// have the other one yet. Later ones are refused, so a distant peer loses no outcome.
 pub const RETIRED_LINK_MS: u64 = 2000;
 
 /// Milliseconds that the node with the larger id waits before it redials, so that a pair seldom opens two connections
