@@ -1169,10 +1169,6 @@ pub const LONG_READ_PAUSE_FACTOR: u32 = 3;
 /// half of a lane's time.
 pub const EXPIRY_PAUSE_FACTOR: u32 = 1;
 
-/// While expired values may not be deleted, how often they are counted anew. Until then, one that a client has overwritten
-/// is left out of its bucket's totals twice.
-pub const EXPIRY_RECOUNT_MS: u64 = 60_000;
-
 /// A wall clock that moves by more than this against the monotonic clock has jumped. Time servers correct a running
 /// clock by less.
 pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
@@ -1181,14 +1177,13 @@ pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
 pub const CLOCK_DISTRUST_MS: u64 = 60 * 60 * 1000;
 
 /// How often a node saves the time that it trusts. It saves a jump within a second.
-pub const CLOCK_SAVE_INTERVAL_MS: u64 = 60_000;
+pub const CLOCK_SAVE_INTERVAL_MS: u64 = 240_000;
 
 /// A node trusts its clock at a start if it is at most this far ahead of the saved time, as after a reboot. Otherwise the
 /// saved time counts for deletions for [`CLOCK_DISTRUST_MS`], unless its peers or an operator confirm the clock.
 pub const CLOCK_START_GAP_MS_MAX: u64 = 5 * 60_000;
 
-/// A peer's clock that seems to have fallen back by more than this is taken for a delayed message at first. Distance
-/// does not matter, because it delays every report alike.
+/// A peer's clock that seems to have fallen back by more than this is taken for a delayed message at first.
 pub const PEER_CLOCK_DELAY_MS_MAX: u64 = 100;
 
 /// How long a peer's clock must seem to have fallen back before that is believed. A queue of delayed messages drains

@@ -348,6 +348,12 @@ mutations! {
     ClockTrustedAtStart,
     /// A restart makes a node trust a jump of its wall clock.
     ClockJumpForgottenAtRestart,
+    /// A node trusts a wall clock that starts behind the saved time.
+    OldClockTrustedAtStart,
+    /// A peer's clock counts as if its report had taken no time.
+    ClockTransitIgnored,
+    /// The peers' clocks count as if the monotonic clock never stood still.
+    SuspensionIgnored,
     /// A time to live that began after a distrusted jump ends by the time before the jump.
     LeaseOutlivesAJump,
     /// A write without a token leaves an expired value as a sibling.

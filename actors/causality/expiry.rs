@@ -4,8 +4,8 @@
 use super::item::{Item, Value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::{ExpiryTime, TtlStart};
-use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
+use troupe_base::cluster_time::ClusterTime;
+use troupe_base::limits::{CLOCK_JUMP_MS_MIN, EXPIRY_UNIX_MS_MAX};
 use troupe_base::mutation::{Mutation, is_on};
 
 /// The low bits of an encoded [`Expiry`], which hold its millisecond.
@@ -16,7 +16,7 @@ const _: () = assert!(EXPIRY_UNIX_MS_MAX < 1 << MOMENT_BITS);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Expiry {
     unix_ms: u64,
-    /// [`TtlStart::distrusted_ms`] when the value's time to live began. By the trusted clocks, the value has lived for
+    /// [`ClusterTime::distrusted_ms`] when the value's time to live began. By the trusted clocks, the value has lived for
     /// that time so much earlier. At most `unix_ms`.
     distrusted_ms: u64,
 }
@@ -27,10 +27,11 @@ impl Expiry {
         (unix_ms <= EXPIRY_UNIX_MS_MAX).then_some(Expiry { unix_ms, distrusted_ms: 0 })
     }
 
-    /// The moment `ttl_ms` after `start`. `None` above [`EXPIRY_UNIX_MS_MAX`].
-    pub fn after(start: TtlStart, ttl_ms: u64) -> Option<Expiry> {
-        let expiry = Expiry::at_ms(start.at.0.checked_add(ttl_ms)?)?;
-        Some(Expiry { distrusted_ms: start.distrusted_ms.min(start.at.0), ..expiry })
+    /// The moment at which `ttl_ms` have certainly passed. `None` above [`EXPIRY_UNIX_MS_MAX`], or if the time is unknown.
+    pub fn after(now: ClusterTime, ttl_ms: u64) -> Option<Expiry> {
+        let start = now.latest.ok()?;
+        let expiry = Expiry::at_ms(start.0.checked_add(ttl_ms)?)?;
+        Some(Expiry { distrusted_ms: now.distrusted_ms.min(start.0), ..expiry })
     }
 
     /// Milliseconds since the Unix epoch.
@@ -50,15 +51,17 @@ impl Expiry {
     }
 
     /// How long the value is still shown; zero if it is hidden.
-    pub fn left_ms(self, time: ExpiryTime) -> u64 {
-        self.moment().0.saturating_sub(self.certainly_reached(time).max(time.hides_upto).0)
+    pub fn left_ms(self, time: ClusterTime) -> u64 {
+        self.moment().0.saturating_sub(self.certainly_reached(time).max(time.earliest).0)
     }
 
     /// The time that has come for this value whichever of the clocks is right. If its time to live began after a
     /// distrusted jump, that is the time after the jump, as long as the trusted clocks have advanced as much.
-    fn certainly_reached(self, time: ExpiryTime) -> WallMs {
+    fn certainly_reached(self, time: ClusterTime) -> WallMs {
         let distrusted_ms = if is_on(Mutation::LeaseOutlivesAJump) { 0 } else { self.distrusted_ms };
-        WallMs(time.agreed.0.saturating_add(distrusted_ms)).min(time.latest)
+        // Without a jump, the latest time is ahead only by the transit of the clocks.
+        let after_jump = time.latest.ok().filter(|latest| latest.0 > time.earliest.0 + CLOCK_JUMP_MS_MIN);
+        WallMs(time.agreed.0.saturating_add(distrusted_ms)).min(after_jump.unwrap_or(time.earliest))
     }
 
     /// Whether the value has ended at `now`.
@@ -97,9 +100,8 @@ impl Item<'_> {
     /// Turns the values that are due at `now` into tombstones, and returns whether there were any.
     ///
     /// A tombstone wins every merge with its value. So a state that was expired only to be shown or to decide a
-    /// condition must not be stored or sent as a repair: deletion goes by a more careful time
-    /// ([`troupe_base::cluster_time::ClusterTime`]).
-    pub fn expire(&mut self, now: impl Into<ExpiryTime>) -> bool {
+    /// condition must not be stored or sent as a repair: deletion goes by [`ClusterTime::deletes_upto`].
+    pub fn expire(&mut self, now: impl Into<ClusterTime>) -> bool {
         let now = now.into();
         let mut has_changed = false;
         for (_, value) in self.siblings_mut() {
@@ -113,7 +115,7 @@ impl Item<'_> {
 
     /// Discards the siblings that have certainly expired, as a write does. The context still covers their dots, so they
     /// are dead at every replica that merges this state. A value that is only hidden stays.
-    pub fn discard_expired(&mut self, now: ExpiryTime) {
+    pub fn discard_expired(&mut self, now: ClusterTime) {
         if is_on(Mutation::ExpiredSiblingKept) {
             return;
         }
@@ -167,12 +169,12 @@ mod tests {
         item
     }
 
-    fn start(at_ms: u64, distrusted_ms: u64) -> TtlStart {
-        TtlStart { at: WallMs(at_ms), distrusted_ms }
+    fn start(at_ms: u64, distrusted_ms: u64) -> ClusterTime {
+        ClusterTime { distrusted_ms, ..WallMs(at_ms).into() }
     }
 
-    fn time([agreed, hides_upto, latest]: [u64; 3]) -> ExpiryTime {
-        ExpiryTime { agreed: WallMs(agreed), hides_upto: WallMs(hides_upto), latest: WallMs(latest) }
+    fn time([agreed, earliest, latest]: [u64; 3]) -> ClusterTime {
+        ClusterTime { earliest: WallMs(earliest), latest: Ok(WallMs(latest)), ..WallMs(agreed).into() }
     }
 
     #[test]
@@ -211,6 +213,7 @@ mod tests {
         assert_eq!(lease.left_ms(time([9000, 9000, 69_000])), 0);
         assert_eq!(lease.left_ms(time([8000, 8000, 900_000])), 1000, "a second jump does not end it");
         assert_eq!(lease.left_ms(time([68_000; 3])), 1000, "nor does trusting the first");
+        assert_eq!(lease.left_ms(time([68_850, 68_850, 69_150])), 150, "nor does distance");
     }
 
     #[test]

@@ -14,9 +14,10 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::clock::LeaseClock;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{CONTROL_INBOX_MAX, CONTROL_TICK_MS};
@@ -58,7 +59,7 @@ struct PublishedState {
     published: watch::Sender<()>,
     status: ArcSwap<ControlStatus>,
     linked: ArcSwap<BTreeSet<NodeId>>,
-    started: Instant,
+    clock: LeaseClock,
 }
 
 /// A callback that receives the id and the active format version of the cluster, before each snapshot that has them.
@@ -86,7 +87,6 @@ impl Control {
         let status = ControlStatus {
             readiness: Readiness::Joining,
             serves_when_cut_off: false,
-            clocks_off: BTreeMap::new(),
             foreign: BTreeSet::new(),
             is_recovering_promises: false,
         };
@@ -96,7 +96,7 @@ impl Control {
             published: watch::Sender::default(),
             status: ArcSwap::from_pointee(status),
             linked: ArcSwap::default(),
-            started: monotonic_now(),
+            clock: LeaseClock::start(),
         });
         let (sender, receiver) = oneshot::channel();
         let actor = ControlActor {
@@ -160,7 +160,9 @@ impl Control {
 
     /// Whether this node has joined the cluster and recently agreed with enough voters.
     pub fn is_current(&self) -> bool {
-        self.shared.status.load().readiness.serves(self.shared.uptime_ms())
+        let readiness = self.shared.status.load().readiness;
+        let agreed_ms = if let Readiness::AgreedAt(at_ms) = readiness { at_ms } else { 0 };
+        readiness.serves(self.shared.clock.latest_uptime_ms(agreed_ms))
     }
 
     /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains it, and a majority
@@ -206,13 +208,6 @@ impl Control {
     /// The service for peers' messages, to be registered as [`Subsystem::Control`].
     pub fn service(&self) -> Arc<dyn PeerService> {
         Arc::new(ControlService { actor: self.actor.clone() })
-    }
-}
-
-impl PublishedState {
-    fn uptime_ms(&self) -> u64 {
-        let uptime = monotonic_now().saturating_duration_since(self.started);
-        u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
@@ -271,7 +266,7 @@ impl Actor for ControlActor {
         }
         context.run_interval(Duration::from_millis(CONTROL_TICK_MS), |actor, context| {
             actor.sync_links(context);
-            let uptime_ms = actor.shared.uptime_ms();
+            let uptime_ms = actor.shared.clock.uptime_ms();
             actor.run(Event::Tick { uptime_ms }, context);
         });
     }
@@ -308,7 +303,7 @@ impl Handler<SyncLinks> for ControlActor {
 
 impl ControlActor {
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
-        for effect in self.core.step(wall_now(), event) {
+        for effect in self.core.step(cluster_now(), event) {
             match effect {
                 Effect::Persist { rows, grows, raise_to } => self.persist(rows, grows, raise_to, context),
                 Effect::Publish(snapshot) => {
@@ -345,11 +340,6 @@ impl ControlActor {
 
     fn report(&self, status: ControlStatus) {
         let before = self.shared.status.load_full();
-        for (peer, ahead_ms) in &status.clocks_off {
-            if before.clocks_off.get(peer) != Some(ahead_ms) {
-                log::warn!("control: the clock of node {peer} is about {} s ahead", ahead_ms / 1000);
-            }
-        }
         for peer in status.foreign.difference(&before.foreign) {
             log::warn!("control: node {peer} belongs to another cluster: its messages are ignored");
         }

@@ -506,7 +506,7 @@ impl ControlCore {
         }
         self.absences.record_contact(from);
         self.clock.set_peer_clock(from, envelope.wall_ms);
-        self.status.record_clock(from, self.clock.wall(), envelope.wall_ms);
+        self.status.record_admitted(from);
         self.catch_up_with(from, &envelope);
         self.on_message(from, envelope);
     }

@@ -5,9 +5,8 @@ use super::limits::START_WITHOUT_PEERS_MS;
 use super::peers::KnownPeers;
 use crate::layout::Consistency;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::clock::WallMs;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{CLOCK_OFF_MS, CUT_OFF_AFTER_MS};
+use troupe_base::limits::CUT_OFF_AFTER_MS;
 
 /// Whether a node serves requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,8 +37,6 @@ pub struct ControlStatus {
     pub readiness: Readiness,
     /// Whether it serves whatever its readiness, with the keys that it knows, because its consistency mode asks for that.
     pub serves_when_cut_off: bool,
-    /// Peers whose wall clock is more than [`CLOCK_OFF_MS`] off, and by how many milliseconds it is ahead.
-    pub clocks_off: BTreeMap<NodeId, i64>,
     /// Peers of another cluster, whose messages are ignored.
     pub foreign: BTreeSet<NodeId>,
     /// Whether the node lost its promises, and votes on no decree until it has recovered them from the other voters.
@@ -57,7 +54,6 @@ pub(super) struct StatusTracker {
     is_turned_away: bool,
     /// The uptime at which each peer was last known to hold the same rows.
     agreed_ms: BTreeMap<NodeId, u64>,
-    clocks_off: BTreeMap<NodeId, i64>,
     foreign: BTreeSet<NodeId>,
     reported: Option<ControlStatus>,
     /// Whether an input of the status changed since the last update.
@@ -117,19 +113,9 @@ impl StatusTracker {
         self.is_stale |= self.foreign.insert(peer);
     }
 
-    /// Records the wall clock in an admitted message. Its sender is therefore not foreign.
-    pub(super) fn record_clock(&mut self, peer: NodeId, now: WallMs, theirs_ms: u64) {
+    /// Records that a message of `peer` was admitted, so that it is not foreign.
+    pub(super) fn record_admitted(&mut self, peer: NodeId) {
         self.is_stale |= self.foreign.remove(&peer);
-        let before = self.clocks_off.get(&peer).copied();
-        if now.0.abs_diff(theirs_ms) > CLOCK_OFF_MS {
-            let ahead = i128::from(theirs_ms) - i128::from(now.0);
-            // Rounded to minutes, so that a steady offset is reported only once.
-            let minutes = i64::try_from(ahead / 60_000).unwrap_or(i64::MAX);
-            self.clocks_off.insert(peer, minutes.saturating_mul(60_000));
-        } else {
-            self.clocks_off.remove(&peer);
-        }
-        self.is_stale |= self.clocks_off.get(&peer).copied() != before;
     }
 
     /// Records that the layout or this node's own state changed.
@@ -151,10 +137,8 @@ impl StatusTracker {
         self.is_stale = false;
         let readiness = self.readiness(durable, peers);
         let serves_when_cut_off = uptime_ms >= START_WITHOUT_PEERS_MS && self.may_serve_cut_off(durable);
-        let clocks_off = self.clocks_off.clone();
         let foreign = self.foreign.clone();
-        let status =
-            ControlStatus { readiness, serves_when_cut_off, clocks_off, foreign, is_recovering_promises };
+        let status = ControlStatus { readiness, serves_when_cut_off, foreign, is_recovering_promises };
         let has_changed = self.reported.as_ref() != Some(&status);
         self.reported = Some(status.clone());
         has_changed.then_some(status)

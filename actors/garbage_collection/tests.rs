@@ -2,7 +2,7 @@
 
 use crate::expiries::{DuePage, ExpiryPass};
 use crate::removal::rows_of;
-use crate::tombstones::Sweep;
+use crate::tombstones::{Sweep, TombstoneAges};
 use std::collections::BTreeSet;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
@@ -129,6 +129,19 @@ fn a_sweep_removes_the_tombstones_that_were_announced_and_announces_the_next() {
 }
 
 #[test]
+fn a_position_that_is_years_ahead_is_old_a_delay_after_it_was_seen() {
+    let start = troupe_base::clock::monotonic_now();
+    let at = |hours| start + std::time::Duration::from_hours(hours);
+    let mut ages = TombstoneAges::default();
+    let mut sweep = |hour: u64| {
+        let upto = ages.old_upto(at(hour));
+        ages.note(Position(1000 + hour), at(hour + 24));
+        upto.0
+    };
+    assert_eq!([0, 23, 24, 47, 48].map(&mut sweep), [0, 0, 1000, 1000, 1024]);
+}
+
+#[test]
 fn a_step_of_a_sweep_reads_a_bounded_number_of_rows_and_no_items_of_a_partition_without_tombstones() {
     let shelf = Shelf::new();
     let mut partitions = partitions(4);
@@ -180,5 +193,5 @@ fn the_due_values_of_other_users_overtake_those_that_fill_a_page() {
     shelf.add(&of_user("u/eve"), 1, EXPIRY_STEP_ROWS, due(3_000, 1));
     let page =
         ExpiryPass::new(WallMs(5_000)).next_overtaking(&shelf.store().snapshot().unwrap()).unwrap().unwrap();
-    assert_eq!((row_count(&page), page.totals.len()), (2, 1));
+    assert_eq!(row_count(&page), 2);
 }

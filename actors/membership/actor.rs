@@ -47,7 +47,7 @@ impl Membership {
             context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
             MembershipActor {
                 core: MembershipCore::new(own, about, seed),
-                peers,
+                peers: peers.clone(),
                 started,
                 members: Arc::clone(&members),
                 time: time.clone(),
@@ -55,7 +55,8 @@ impl Membership {
                 alarm: None,
             }
         });
-        let service = MembershipService { events: sender.clone(), incarnation, time, has_missed_links };
+        let service =
+            MembershipService { events: sender.clone(), incarnation, peers, time, has_missed_links };
         (Membership { members, events: sender, started }, service)
     }
 
@@ -79,10 +80,10 @@ impl Membership {
 }
 
 /// The service to which the transport delivers membership messages.
-#[derive(Debug)]
 pub struct MembershipService {
     events: mpsc::Sender<Event>,
     incarnation: IncarnationHandle,
+    peers: Peers,
     time: ClusterClock,
     /// Whether a link event was dropped because the inbox was full. The actor must then reread the links.
     has_missed_links: Arc<AtomicBool>,
@@ -96,7 +97,10 @@ impl PeerService for MembershipService {
     fn on_tell(&self, from: NodeId, body: Bytes) {
         let event = match Message::decode(&body) {
             Ok(Message::Gossip { wall_ms, distrusted_ms, packet }) => {
-                self.time.report(from, ClockReport { wall: WallMs(wall_ms), distrusted_ms });
+                // The whole round trip, because one direction may take most of it.
+                let round_trip_us = self.peers.links().get(&from).and_then(|link| link.round_trip_us);
+                let report = ClockReport { wall: WallMs(wall_ms), distrusted_ms };
+                self.time.report(from, report, round_trip_us.unwrap_or(0) / 1000);
                 Event::Gossip { from, wall_ms, packet }
             }
             Ok(Message::About(about)) => Event::About { from, about },

@@ -34,8 +34,8 @@ pub struct Now {
     pub monotone: Duration,
     /// Wall clock time, for comparison with other nodes.
     pub wall: WallMs,
-    /// How far the wall clock has jumped ahead, as long as this node distrusts the jump.
-    pub distrusted_ms: u64,
+    /// How far the wall clock is ahead of the time that this node is certain of.
+    pub distrusted_ms: i64,
 }
 
 /// An input of the membership protocol.

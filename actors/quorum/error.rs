@@ -1,5 +1,6 @@
 //! The one error of reads and polls.
 
+use troupe_base::cluster_time::TimeUnknown;
 use troupe_shard::PollError;
 use troupe_store::StoreError;
 
@@ -13,6 +14,9 @@ pub enum ReadError {
     /// the memory and repeat the call: a reader continues at that item.
     #[error("there is no memory for an item of {0} bytes: try again")]
     TooLarge(usize),
+    /// The result has a value that may have expired.
+    #[error(transparent)]
+    Time(#[from] TimeUnknown),
     /// A shard refused the poll.
     #[error(transparent)]
     Poll(#[from] PollError),

@@ -296,7 +296,7 @@ pub(super) async fn fetch_index_page(
     rows_max: usize,
 ) -> Result<IndexPage, StoreError> {
     let store = shards.store();
-    let now = shards.time().now().hides_upto;
+    let now = shards.time().now().earliest;
     let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange, due_rows_max| {
         let budget = &mut PageBudget::new(PageLimits::default());
         index_page(snapshot, bucket, range, rows_max, budget)?.expire(snapshot, bucket, now, due_rows_max)

@@ -27,7 +27,8 @@ use std::task::{Poll, ready};
 use std::{fmt, task};
 use tokio::sync::{Notify, mpsc, oneshot};
 use troupe_base::account::{Account, FairQueue};
-use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::{
     ITEM_COST, LANE_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
@@ -114,6 +115,7 @@ pub(super) struct ShardServices {
     pub(super) poller_gauge: Arc<AtomicUsize>,
     pub(super) row_checker: Arc<RowChecker>,
     pub(super) change_logs: Arc<ChangeLogs>,
+    pub(super) time: ClusterClock,
 }
 
 impl RowCheckResult {
@@ -292,10 +294,11 @@ impl ShardActor {
     }
 
     fn handle_request(&mut self, request: ShardRequest) {
+        let now = self.services.time.now().for_dots;
         match request {
             ShardRequest::Write { writes, plan, timing, answer } => {
                 let staged = self.with_rows(writes.len(), |core, read| {
-                    core.stage(wall_now(), &writes, plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
+                    core.stage(now, &writes, plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
                 });
                 let account = timing.as_ref().and_then(TimedWrite::account);
                 let bytes = staged.as_ref().map_or(0, Staged::bytes);
@@ -310,24 +313,23 @@ impl ShardActor {
             }
             ShardRequest::Check { writes, plan, answer } => {
                 let growth = self.with_rows(writes.len(), |core, read| {
-                    core.check(wall_now(), &writes, &plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
+                    core.check(now, &writes, &plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
                 });
                 send(answer, growth);
             }
             ShardRequest::Merge { states, answer } => {
                 let items = states.items.len();
-                let staged = self.with_rows(items, |core, read| core.stage_merge(wall_now(), &states, read));
+                let staged = self.with_rows(items, |core, read| core.stage_merge(now, &states, read));
                 self.submit(staged, answer, None);
             }
             ShardRequest::Decided { states, acceptors, layout, timing, answer } => {
-                let staged =
-                    self.with_rows(0, |core, read| core.stage_decided(wall_now(), &states, layout, read));
+                let staged = self.with_rows(0, |core, read| core.stage_decided(now, &states, layout, read));
                 self.chosen = acceptors.map(|acceptors| (acceptors, states));
                 self.submit(staged, answer, timing);
                 self.chosen = None;
             }
             ShardRequest::Register { request, is_sole, reply, answer } => {
-                let staged = self.stage_register(&request, is_sole);
+                let staged = self.stage_register(now, &request, is_sole);
                 let staged = staged.map(|(staged, replied)| {
                     send(reply, replied);
                     staged
@@ -335,16 +337,15 @@ impl ShardActor {
                 self.submit(staged, answer, None);
             }
             ShardRequest::Replace { states, answer } => {
-                let staged =
-                    self.with_rows(0, |core, read| core.stage_replacement(wall_now(), &states, read));
+                let staged = self.with_rows(0, |core, read| core.stage_replacement(now, &states, read));
                 self.submit(staged, answer, None);
             }
             ShardRequest::Remove { why, rows, answer } => {
-                let staged = self.with_rows(0, |core, read| core.stage_removal(wall_now(), why, &rows, read));
+                let staged = self.with_rows(0, |core, read| core.stage_removal(now, why, &rows, read));
                 self.submit(staged, answer, None);
             }
             ShardRequest::Expire { upto, rows, answer } => {
-                let staged = self.stage_expiry(upto, rows);
+                let staged = self.stage_expiry(now, upto, rows);
                 self.submit(staged, answer, None);
             }
             ShardRequest::Replica { event, answer } => {
@@ -357,7 +358,7 @@ impl ShardActor {
             }
             ShardRequest::Unsubscribe(poll) => self.unsubscribe(poll),
             ShardRequest::Changes { partition, range, marker, answer } => {
-                send(answer, self.core.changes(wall_now(), partition, &range, &marker));
+                send(answer, self.core.changes(now, partition, &range, &marker));
             }
             ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => send(answer, ()),
         }
@@ -377,6 +378,7 @@ impl ShardActor {
 
     fn stage_register(
         &mut self,
+        now: WallMs,
         request: &RegisterRequest,
         is_sole: bool,
     ) -> Result<(Staged, RegisterReply), WriteError> {
@@ -385,13 +387,18 @@ impl ShardActor {
         let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
         let read = &mut |key: &ItemKey| snapshot.stored_item(key);
         let unlisted = HeadScan::new(&snapshot).unlisted(request.heads());
-        self.core.stage_register(wall_now(), request, is_sole, read, outcome, unlisted.as_deref())
+        self.core.stage_register(now, request, is_sole, read, outcome, unlisted.as_deref())
     }
 
-    fn stage_expiry(&mut self, upto: WallMs, rows: Vec<ScheduleKey>) -> Result<Staged, WriteError> {
+    fn stage_expiry(
+        &mut self,
+        now: WallMs,
+        upto: WallMs,
+        rows: Vec<ScheduleKey>,
+    ) -> Result<Staged, WriteError> {
         let snapshot = self.services.store.snapshot()?;
         let due = still_scheduled(&snapshot, rows)?;
-        self.core.stage_expiry(wall_now(), upto, &due, &mut |key| snapshot.stored_item(key))
+        self.core.stage_expiry(now, upto, &due, &mut |key| snapshot.stored_item(key))
     }
 
     /// Reserves lane capacity for what was staged and submits it, or answers with the refusal.

@@ -25,7 +25,7 @@ use super::{
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::coverage;
 use troupe_base::coverage::Situation;
 use troupe_base::ids::{ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
@@ -708,7 +708,7 @@ impl ShardCore {
     fn apply_writes(
         &mut self,
         now: WallMs,
-        expiry_time: ExpiryTime,
+        expiry_time: ClusterTime,
         writes: &[ItemWrite],
         quota: Option<Quota>,
         read: ReadItem<'_, '_>,
@@ -773,7 +773,7 @@ impl ShardCore {
     fn apply_write<'i>(
         &mut self,
         now: WallMs,
-        expiry_time: ExpiryTime,
+        expiry_time: ClusterTime,
         item: &mut Item<'i>,
         write: &'i ItemWrite,
     ) -> Result<Dot, WriteError> {

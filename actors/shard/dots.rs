@@ -12,7 +12,7 @@ use troupe_store::{Epoch, Position, ShardMeta, ShardState};
 
 /// A shard's source of times, and the writer ids that it has minted under.
 ///
-/// Times follow the wall clock and never step back: `max(newest + 1, wall clock)`, a hybrid logical clock (Kulkarni et
+/// Times follow the cluster's time and never step back: `max(newest + 1, time)`, a hybrid logical clock (Kulkarni et
 /// al., "Logical Physical Clocks", 2014) without its receive rule, as no input may advance it. A durable watermark runs
 /// ahead of the newest time, so that a clean restart resumes above everything that was minted.
 #[derive(Clone, Debug)]

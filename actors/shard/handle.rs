@@ -27,7 +27,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
-use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
@@ -168,7 +168,7 @@ impl Shards {
                 Err(error @ StoreError::Corrupt { .. }) => {
                     log::error!("{error}: the shard is compared with its other replicas");
                     // Above every position that the shard can have used. Positions may run ahead of the wall clock.
-                    let watermark = wall_now().0 + WATERMARK_STEP_MS;
+                    let watermark = inner.time.now().estimate.0 + WATERMARK_STEP_MS;
                     (Some(ShardMeta::new(store.epoch(), Vec::new(), watermark)), true)
                 }
                 meta => (meta?, false),
@@ -191,7 +191,14 @@ impl Shards {
             let poller_gauge = Arc::clone(&inner.pollers);
             let row_checker = Arc::clone(&inner.row_checker);
             let change_logs = Arc::clone(&inner.change_logs);
-            let services = ShardServices { store, lane, poller_gauge, row_checker, change_logs };
+            let services = ShardServices {
+                store,
+                lane,
+                poller_gauge,
+                row_checker,
+                change_logs,
+                time: inner.time.clone(),
+            };
             let sorted = Arc::clone(&inner.sorted[shard.index()]);
             let (queue, start) = ShardActor::prepare(shard, core, services, publisher, sorted);
             inner.queues.push(queue);

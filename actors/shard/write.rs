@@ -3,7 +3,7 @@
 use super::{Quota, ShardLimits, WriteError};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
 use troupe_base::limits::{QUOTA_FREE_SIBLINGS_MAX, TOKEN_WRITERS_MAX};
 use troupe_causality::{Context, Dot, ETag, Expiry, Item, Value};
@@ -96,7 +96,7 @@ pub struct WritePlan {
     /// Whether the answer has a [`Receipt`] for each write. Otherwise it has none.
     pub wants_receipts: bool,
     /// The cluster's time, by which writes judge expiring values. [`super::Shards`] fills it in.
-    pub expiry_time: ExpiryTime,
+    pub expiry_time: ClusterTime,
 }
 
 impl Condition {
@@ -129,7 +129,7 @@ impl ItemWrite {
         &'i self,
         item: &mut Item<'i>,
         limits: &ShardLimits,
-        now: ExpiryTime,
+        now: ClusterTime,
         mint: impl FnOnce(&Context, &Item<'_>) -> Dot,
     ) -> Result<Dot, WriteError> {
         item.discard_expired(now);
@@ -188,7 +188,7 @@ impl ItemWrite {
 impl WritePlan {
     /// A plan by `layout`, without a quota and without receipts.
     pub fn new(layout: Layout) -> WritePlan {
-        WritePlan { layout, quota: None, wants_receipts: false, expiry_time: ExpiryTime::default() }
+        WritePlan { layout, quota: None, wants_receipts: false, expiry_time: ClusterTime::default() }
     }
 }
 

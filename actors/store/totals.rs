@@ -3,7 +3,7 @@
 //! They are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes hold different shards, so a
 //! cluster's total can only be summed by shard.
 
-use super::partition::{CountersDelta, PartitionCounters, PartitionDelta, SIBLING_BYTES, schedule_bytes};
+use super::partition::{PartitionCounters, PartitionDelta, SIBLING_BYTES, schedule_bytes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -110,20 +110,15 @@ pub(crate) enum IndexChange {
     Ends,
 }
 
-/// By bucket and shard: how the counters change when some expired values are deleted.
-pub type ExpiredTotals = BTreeMap<(BucketId, ShardIndex), CountersDelta>;
-
-/// The sums, as of the store's last commit, and without the expired values that are known to await their deletion.
+/// The sums, as of the store's last commit. An expired value counts until it is deleted, so that a quota bounds the disk.
 #[derive(Debug, Default)]
 pub struct BucketTotals {
     stored: RwLock<TotalsByBucket>,
-    expired: RwLock<ExpiredTotals>,
 }
 
 impl BucketTotals {
     pub fn of(&self, bucket: BucketId) -> BucketTotal {
-        let stored = self.read().0.get(&bucket).map(|of_bucket| of_bucket.sum).unwrap_or_default();
-        self.without_expired(bucket, stored, |_| true)
+        self.read().0.get(&bucket).map(|of_bucket| of_bucket.sum).unwrap_or_default()
     }
 
     /// A bucket's total in the selected shards.
@@ -131,7 +126,7 @@ impl BucketTotals {
         let totals = self.read();
         let shards = totals.0.get(&bucket).into_iter().flat_map(|of_bucket| &of_bucket.shards);
         let asked = shards.filter(|(shard, _)| is_asked(**shard)).map(|(_, total)| *total);
-        self.without_expired(bucket, asked.fold(BucketTotal::default(), BucketTotal::and), &is_asked)
+        asked.fold(BucketTotal::default(), BucketTotal::and)
     }
 
     /// The items that a shard stores in all buckets, including deleted ones.
@@ -139,43 +134,7 @@ impl BucketTotals {
         self.read().1.get(&shard).copied().unwrap_or(0)
     }
 
-    /// Leaves these expired values out of the totals from now on.
-    pub fn hide(&self, values: &ExpiredTotals) {
-        let mut expired = self.expired.write().unwrap_or_else(PoisonError::into_inner);
-        for (key, delta) in values {
-            let sum = expired.entry(*key).or_default();
-            *sum = sum.checked_add(*delta).unwrap_or(*sum);
-        }
-    }
-
-    /// Undoes [`BucketTotals::hide`] for values that are about to be deleted, so that they are not left out twice.
-    pub fn unhide(&self, values: &ExpiredTotals) {
-        self.hide(&values.iter().map(|(key, delta)| (*key, delta.negated())).collect());
-    }
-
-    /// Undoes every [`BucketTotals::hide`].
-    pub fn unhide_all(&self) {
-        self.expired.write().unwrap_or_else(PoisonError::into_inner).clear();
-    }
-
-    fn without_expired(
-        &self,
-        bucket: BucketId,
-        stored: BucketTotal,
-        is_asked: impl Fn(ShardIndex) -> bool,
-    ) -> BucketTotal {
-        let expired = self.expired.read().unwrap_or_else(PoisonError::into_inner);
-        let of_bucket = expired.range((bucket, ShardIndex::FIRST)..).take_while(|((of, _), _)| *of == bucket);
-        // A value that was written when it had expired already is unhidden without having been hidden.
-        let deltas = of_bucket.filter(|((_, shard), delta)| is_asked(*shard) && delta.bytes <= 0);
-        deltas.fold(stored, |total, (_, delta)| BucketTotal {
-            counters: total.counters.checked_add(*delta).unwrap_or(total.counters),
-            stored_bytes: total.stored_bytes.saturating_add_signed(delta.bytes),
-            ..total
-        })
-    }
-
-    /// What is stored of each bucket, expired values included.
+    /// What is stored of each bucket.
     pub fn all(&self) -> Vec<(BucketId, BucketTotal)> {
         self.read().0.iter().map(|(bucket, of_bucket)| (*bucket, of_bucket.sum)).collect()
     }
@@ -287,45 +246,5 @@ impl IndexChange {
             (true, false) => IndexChange::Ends,
             (true, true) | (false, false) => IndexChange::Stays,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use troupe_base::ids::PartitionKey;
-
-    #[test]
-    fn expired_values_are_left_out_of_their_bucket_and_shard_until_they_are_deleted() {
-        let [partition, other] =
-            [1, 2].map(|id| Partition::new(BucketId([id; 32]), PartitionKey::new("p").unwrap()));
-        let values =
-            |count| CountersDelta { entries: count, conflicts: 0, values: count, bytes: 100 * count };
-        let totals = BucketTotals::default();
-        let commit = |partition: &Partition, count| {
-            let delta = PartitionDelta {
-                counters: values(count),
-                rows: count,
-                stored_bytes: (100 - QUOTA_ITEM_BYTES - 1) * count,
-                ..PartitionDelta::default()
-            };
-            let mut total = totals.stored(partition.bucket, partition.shard());
-            total.add(partition, delta, IndexChange::Stays);
-            totals.set(&[((partition.bucket, partition.shard()), total)].into());
-        };
-        let expired =
-            |count: i64| ExpiredTotals::from([((partition.bucket, partition.shard()), values(-count))]);
-        let shown = |total: BucketTotal| (total.counters.entries, total.stored_bytes);
-        commit(&partition, 10);
-        commit(&other, 10);
-        totals.hide(&expired(6));
-        assert_eq!(shown(totals.of(partition.bucket)), (4, 400));
-        assert_eq!(shown(totals.of_shards(partition.bucket, |shard| shard == partition.shard())), (4, 400));
-        assert_eq!(shown(totals.of(other.bucket)), (10, 1000));
-        totals.unhide(&expired(2));
-        commit(&partition, -2);
-        assert_eq!(shown(totals.of(partition.bucket)), (4, 400));
-        totals.unhide(&expired(5));
-        assert_eq!(shown(totals.of(partition.bucket)), (8, 800), "never more than what is stored");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{Partition, SortKey, WriterId};
 use troupe_base::limits::REGISTER_TIMES_PER_MS;
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
@@ -20,9 +20,18 @@ pub struct LeaderTime {
     /// The leader's wall clock, unless that is outvoted. Dots follow it, so that they are not used again after all replicas were restored.
     pub wall: WallMs,
     /// The cluster's time. Values that have expired by it count as deleted.
-    pub cluster: ExpiryTime,
-    /// The time at which the delays and leases of jobs begin.
+    pub cluster: ClusterTime,
+    /// The time by which jobs are due.
     pub jobs: WallMs,
+}
+
+impl LeaderTime {
+    /// When a delay or a lease that begins now is over. `jobs` lags by the transit of the clocks, which the next leader's may not.
+    fn due_after(&self, delay_ms: u64) -> u64 {
+        let latest = self.cluster.latest.ok().filter(|_| delay_ms > 0).unwrap_or_default();
+        let start_ms = latest.min(self.wall).0.saturating_sub(self.cluster.distrusted_ms);
+        start_ms.max(self.jobs.0).saturating_add(delay_ms)
+    }
 }
 
 /// Items of one partition.
@@ -181,7 +190,7 @@ impl Applier {
         is_leased: bool,
         delay_ms: u64,
     ) -> Result<SortKey, FailureReason> {
-        let due_ms = self.now.jobs.0.saturating_add(delay_ms);
+        let due_ms = self.now.due_after(delay_ms);
         let key = JobKey { due_ms, serial: self.next_time(), attempts, is_leased, name };
         SortKey::new(&key.to_string()).map_err(|_| FailureReason::Condition)
     }

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{PartitionHash, SortKey};
 use troupe_base::limits::TAKE_ITEMS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
@@ -70,7 +70,7 @@ impl TakeCandidates {
     pub(super) fn scanned(
         mut self,
         scan: &mut HeadScan<'_, impl Snapshot>,
-        now: ExpiryTime,
+        now: ClusterTime,
         wanted: usize,
     ) -> Option<TakeCandidates> {
         let mut keys = Vec::new();

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_PAUSES_MS, CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OFFER_DELAY_US_MAX,
@@ -163,8 +163,8 @@ impl LeaderQueues {
         self.job_time_at(router.shards().time().now())
     }
 
-    fn job_time_at(&self, cluster: ExpiryTime) -> WallMs {
-        let now = cluster.hides_upto;
+    fn job_time_at(&self, cluster: ClusterTime) -> WallMs {
+        let now = cluster.earliest;
         let mut last = lock(&self.0.job_time);
         if !(now.0..now.0 + JOB_TIME_SETBACK_MS_MAX).contains(&last.0) {
             *last = now;
@@ -173,9 +173,8 @@ impl LeaderQueues {
     }
 
     fn leader_time(&self, router: &Router) -> LeaderTime {
-        let time = router.shards().time();
-        let cluster = time.now();
-        LeaderTime { wall: time.corrected(), cluster, jobs: self.job_time_at(cluster) }
+        let cluster = router.shards().time().now();
+        LeaderTime { wall: cluster.estimate, cluster, jobs: self.job_time_at(cluster) }
     }
 
     /// The estimate follows a quicker commit at once, and slower ones gradually.

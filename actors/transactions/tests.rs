@@ -4,7 +4,7 @@ use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
 use crate::{LeaderTime, QueuedTransaction};
 use std::collections::VecDeque;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_quorum::message::transaction::{ItemAction, ItemOperation, Transaction, TransactionBody};
@@ -38,7 +38,7 @@ fn stall_in_a_pause(mut reply: impl FnMut(NodeId, &RegisterRequest) -> RegisterR
     let body = TransactionBody::Operations(vec![create]);
     let transaction = Transaction { partition, once: None, body, answer_bytes_max: 0, quota: None }.into();
     let request = QueuedTransaction { transaction, candidates: None, quota: None, may_record: true };
-    let now = LeaderTime { wall: WallMs(1000), cluster: ExpiryTime::default(), jobs: WallMs(1000) };
+    let now = LeaderTime { wall: WallMs(1000), cluster: ClusterTime::default(), jobs: WallMs(1000) };
     let (mut decision, effects) = Decision::start(LeaderTerm::default(), plan, vec![request]);
     let mut effects = VecDeque::from(effects);
     while let Some(Effect::Ask { phase, node, request }) =

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_garage::TROUPE_HEADER;
 use troupe_gateway::edge;
 use troupe_gateway::edge::{PROBES, Purpose, ShareUsedUp};
@@ -112,6 +112,9 @@ pub(super) async fn execute(
     call: &AdminCall,
     check: impl Fn() -> Result<(), AdminError>,
 ) -> AdminResult {
+    if let Caller::Token { expires_ms: Some(end_ms), .. } = call.caller {
+        cluster_time().has_passed(end_ms)?;
+    }
     let answer = endpoint.handler.run(admin, call).await;
     // A read may have waited, so its token is checked again. A completed change is always reported, even one that
     // revoked its own token.

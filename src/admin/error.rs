@@ -3,6 +3,7 @@ use super::model::ErrorBody;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use troupe_backup::BackupError;
+use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::BucketId;
 use troupe_base::request_context::current_correlation_id;
@@ -89,6 +90,8 @@ pub(super) enum AdminError {
     Method { endpoint: &'static str, method: String },
     #[error(transparent)]
     Replicas(#[from] ReadError),
+    #[error(transparent)]
+    Time(#[from] TimeUnknown),
 }
 
 impl AdminError {
@@ -131,7 +134,9 @@ impl AdminError {
             AdminError::NotOffered { .. } => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             AdminError::UnknownEndpoint => (StatusCode::NOT_FOUND, "InvalidRequest"),
             AdminError::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "InvalidRequest"),
-            AdminError::Replicas(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
+            AdminError::Replicas(_) | AdminError::Time(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
+            }
         }
     }
 

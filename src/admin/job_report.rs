@@ -138,6 +138,7 @@ finding_kinds! {
         DataLoss = "data_loss",
         OtherConfiguration = "other_configuration",
         ClockOff = "clock_off",
+        TimeUnknown = "time_unknown",
         DiskLow = "disk_low",
         QuotaLow = "quota_low",
         LogFailed = "log_failed",

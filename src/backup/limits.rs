@@ -115,7 +115,7 @@ pub(crate) const LEASE_VALIDITY: Duration = Duration::from_secs(115);
 /// Others ignore a lease of this age. It exceeds [`LEASE_VALIDITY`] by the longest request.
 pub(crate) const LEASE_EXPIRY: Duration = Duration::from_secs(180);
 
-/// How far a node's clock may move a backup's two times apart from the cluster's time, which lags by a message's delay.
+/// How far a node's clock may move the earlier of a backup's two times before the cluster's time.
 pub(crate) const OWN_CLOCK_MS_MAX: u64 = 2000;
 
 /// How far the clock that dated a backup may be ahead. A later backup is not taken for the newest one.

@@ -70,7 +70,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         tombstones(engine.tombstone_collector.get()),
         comparisons(&entropy, last_worker),
         expiry(engine.expirer.get()),
-        clock(engine.shards.time()),
+        clock(engine.shards.time(), engine.expirer.get().is_held_back),
         readers(engine.shards.readers().stats()),
         control(&engine.control),
         membership(&engine.membership),
@@ -400,24 +400,29 @@ fn expiry(progress: ExpiryProgress) -> JobReport {
     report
 }
 
-fn clock(clock: &ClusterClock) -> JobReport {
-    let time = clock.read();
+fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
+    const NEXT_STEP: &str = "correct the clock, or confirm it with `troupe repair trust-clock`";
+    let doubt = clock.doubt();
     let mut report = JobReport::default();
-    let help = "A jump of the wall clock that this node does not trust yet.";
-    report.statistic("clock_jump_seconds", help, time.jump_ms.unwrap_or(0) as f64 / 1000.0);
-    if let Some(jump_ms) = time.jump_ms {
+    let help = "How far the wall clock is from the time that this node trusts.";
+    report.statistic("clock_jump_seconds", help, doubt.jump_ms.unwrap_or(0) as f64 / 1000.0);
+    if clock.now().latest.is_err() {
+        report.findings.push(FindingKind::TimeUnknown.found(format!(
+            "this node does not know the time, and refuses what expires, revocations and backups: {NEXT_STEP}"
+        )));
+    }
+    if let Some(jump_ms) = doubt.jump_ms {
         let side = if jump_ms > 0 { "ahead" } else { "back" };
         let text = format!(
-            "this node's clock has jumped {side} by {} s, and values may expire late for an hour: correct the clock, or \
-             confirm it with `troupe repair trust-clock`",
+            "this node's clock has jumped {side} by {} s, and values may expire late: {NEXT_STEP}",
             jump_ms.unsigned_abs() / 1000
         );
         report.findings.push(FindingKind::ClockJumped.found(text).about(side));
     }
-    if let Some(gap_ms) = time.start_gap_ms {
+    if let Some(gap_ms) = doubt.start_gap_ms.filter(|_| is_deletion_held_back) {
         report.findings.push(FindingKind::ClockUnconfirmed.found(format!(
-            "by its clock, this node was stopped for {}: for an hour, values that expire are hidden but deleted late, \
-             and range polls learn of them late. If the clock is right, confirm it with `troupe repair trust-clock`",
+            "by its clock, this node was stopped for {}: for an hour, expired values are hidden but keep their space, \
+             and range polls learn of them late: {NEXT_STEP}",
             duration(gap_ms / 1000)
         )));
     }

@@ -1,8 +1,8 @@
-//! The file `last-time` in `metadata_dir`. With it, a node notices that it starts with a clock far ahead, and remembers a
+//! The file `last-time` in `metadata_dir`. With it, a node notices that it starts with a wrong clock, and remembers a
 //! jump that it distrusts.
 //!
 //! ```text
-//! 1798761600000 0 0     the latest time that the node trusted, how long it has run since it began to doubt its clock,
+//! 1798761600000 0 0     the time that had certainly come, how long it has run since it began to doubt its clock,
 //!                       and how far that clock has jumped ahead, all in milliseconds
 //! ```
 
@@ -15,23 +15,18 @@ use tokio::time::timeout;
 use troupe_base::blocking;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterClock, SavedTime};
-use troupe_base::limits::{CLOCK_SAVE_INTERVAL_MS, EXPIRY_UNIX_MS_MAX};
+use troupe_base::limits::CLOCK_SAVE_INTERVAL_MS;
 use troupe_base::whole_file;
-use troupe_garbage_collection::expiries::ExpiryPass;
-use troupe_store::Store;
-use troupe_store::journalled::NodeStore;
 
 const FILE: &str = "last-time";
 
 /// How often the saver looks for a jump of the clock.
 const CHECK_INTERVAL_MS: u64 = 1000;
 
-/// The node's clock. It knows when the node last ran, unless the node trusted its clock and no stored value expires.
-pub(super) fn resumed_clock(metadata_dir: &Path, store: &NodeStore) -> ClusterClock {
+/// The node's clock, which knows when the node last ran.
+pub(super) fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
     let clock = ClusterClock::start();
-    if let Some(saved) = read(metadata_dir)
-        && (saved.jump_ms > 0 || may_hold_expiring_values(store))
-    {
+    if let Some(saved) = read(metadata_dir) {
         clock.resume(saved);
     }
     clock.install();
@@ -90,7 +85,7 @@ fn read(metadata_dir: &Path) -> Option<SavedTime> {
     };
     let warn = |why: &String| {
         log::warn!(
-            "cannot read {}: {why}. Expired values are deleted by this machine's clock: if that is ahead, stop the \
+            "cannot read {}: {why}. The node trusts this machine's clock: if that is wrong, stop the \
              node and correct it",
             path.display()
         );
@@ -103,9 +98,4 @@ fn parse(text: &str) -> Option<SavedTime> {
     let trusted = WallMs(numbers.next()??);
     let doubted_ms = numbers.next()??;
     Some(SavedTime { trusted, doubted_ms, jump_ms: numbers.next().unwrap_or(Some(0))? })
-}
-
-fn may_hold_expiring_values(store: &dyn Store) -> bool {
-    let mut everything = ExpiryPass::new(WallMs(EXPIRY_UNIX_MS_MAX));
-    !matches!(store.snapshot().and_then(|view| everything.next_page(&view)), Ok(None))
 }

@@ -157,7 +157,7 @@ impl Node {
         let threads = EngineThreads::start(config, &beats)?;
         let settings = engine_settings(config, program, &identity, &threads, had_store)?;
         let configured = settings.first_parameters.clone();
-        let clock = last_time::resumed_clock(dir, &lane.store);
+        let clock = last_time::resumed_clock(dir);
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
         let Engine { control, shards, replicas, .. } = engine.clone();
         for warning in config_mismatches(control.snapshot().layout.version(), &configured)

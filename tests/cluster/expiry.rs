@@ -3,7 +3,8 @@
 use serde_json::json;
 use std::path::PathBuf;
 use troupe_harness::{
-    BUCKET, Client, Cluster, Home, Item, Response, faketime, now_s, wait_for_text, wait_until,
+    BUCKET, Client, Cluster, Home, Item, Response, faketime, now_s, wait_for_status, wait_for_text,
+    wait_until,
 };
 
 /// Longer than a test, and shorter than a jump. Signatures tolerate the jumps.
@@ -16,12 +17,18 @@ struct Clocked {
     cluster: Cluster,
     clocks: Home,
     library: PathBuf,
+    tombstone_delay_s: &'static str,
 }
 
 impl Clocked {
     fn start(nodes: usize) -> Clocked {
         let library = faketime().expect("libfaketime is installed");
-        let mut clocked = Clocked { cluster: Cluster::start(nodes), clocks: Home::new(), library };
+        let mut clocked = Clocked {
+            cluster: Cluster::start(nodes),
+            clocks: Home::new(),
+            library,
+            tombstone_delay_s: "86400",
+        };
         (0..nodes).for_each(|at| clocked.restart(at, "+0"));
         (0..nodes).for_each(|at| clocked.cluster.wait_until_served(at));
         clocked
@@ -35,6 +42,7 @@ impl Clocked {
             ("FAKETIME_TIMESTAMP_FILE", file.to_str().unwrap()),
             ("FAKETIME_CACHE_DURATION", "1"),
             ("DONT_FAKE_MONOTONIC", "1"),
+            ("TROUPE_TOMBSTONE_DELAY_SECONDS", self.tombstone_delay_s),
         ];
         self.cluster.start_node_under(at, &environment);
     }
@@ -176,11 +184,10 @@ fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_non
     // A second start does not take the time of the first one for right.
     for _ in 0..2 {
         let client = restart(&mut clocked, AHEAD);
-        let status = clocked.cluster.command(0, &["status"]);
-        assert!(status.contains("this node was stopped for"), "{status}");
+        wait_for_text("this node was stopped for", || clocked.cluster.command(0, &["status"]));
         wait_until_shown(&client, false);
-        // A pass has run when the totals, and with them quotas, leave the value out.
-        clocked.wait_until_counted(0);
+        // The value keeps its space, and so its part of the quota.
+        clocked.wait_until_counted(1);
     }
     wait_until_shown(&restart(&mut clocked, "+0"), true);
     clocked.wait_until_counted(1);
@@ -252,4 +259,62 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
         }
         (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));
     }
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock_is_set() {
+    let mut clocked = Clocked::start(1);
+    let key = clocked.cluster.credentials.key_id.clone();
+    put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
+    put(&clocked.cluster.client(0), "ended", "expires", now_s() - 60);
+    clocked.restart(0, "-30d");
+    wait_for_text("time_unknown", || clocked.cluster.try_command(0, &["alarms"]).text());
+
+    let client = clocked.cluster.client(0);
+    assert!(client.write("other", "plain", None, "v").holds(&[Some("v")]));
+    assert!(Item::of_answer(&get(&client, "ended")).holds(&[None]));
+    let post = |call, pk, body: serde_json::Value| {
+        client.request("POST", pk, &[(call, "")]).with_body(body.to_string())
+    };
+    let refused = [
+        client.request("PUT", Some("pk"), &[("sort_key", "new"), ("ttl", "60")]).with_body("v"),
+        client.request("GET", Some("pk"), &[("sort_key", "live")]),
+        post("search", None, json!([{ "partitionKey": "pk" }])),
+        post("take", Some("jobs"), json!({ "lease": 5 })),
+        post("transact", Some("jobs"), json!({ "ops": [{ "sk": "a", "enqueue": "", "delay": 5 }] })),
+        post("revoke", None, json!({ "allPartitions": true })),
+    ];
+    for request in refused {
+        let answer = clocked.cluster.client(0).once().call(request);
+        assert_eq!((answer.status, answer.header("x-troupe-applied")), (503, Some("no")), "{answer}");
+    }
+    let revoke = ["key", "revoke", &key, "--bucket", BUCKET, "--prefix", "u/"];
+    let refusal = clocked.cluster.try_command(0, &revoke).text();
+    assert!(refusal.contains("cannot trust its clock"), "{refusal}");
+    clocked.cluster.command(0, &["key", "set", &key, "--expires-in", "1h"]);
+    assert_eq!(
+        clocked.cluster.client(0).once().get("other", "plain").status,
+        503,
+        "the key may have expired"
+    );
+
+    clocked.set(0, "+0");
+    wait_until_shown(&client, true);
+    put(&client, "new", "ttl", TTL_S);
+    clocked.cluster.command(0, &revoke);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn tombstones_are_collected_after_a_start_with_a_clock_far_ahead() {
+    let mut clocked = Clocked { tombstone_delay_s: "1", ..Clocked::start(1) };
+    clocked.restart(0, AHEAD);
+    clocked.cluster.wait_until_served(0);
+    let token = clocked.cluster.client(0).write("pk", "sk", None, "v").token;
+    clocked.restart(0, "+0");
+    clocked.cluster.wait_until_served(0);
+    let client = clocked.cluster.client(0);
+    client.delete("pk", "sk", Some(&token)).expect(204);
+    wait_for_status("the tombstone is collected", 404, || client.get("pk", "sk"));
 }

@@ -26,8 +26,8 @@ const PARTITIONS: [&str; 3] = ["a", "b", "c"];
 const BANK: &str = "bank";
 const ACCOUNTS: u32 = 20;
 
-/// A backup is dated by its node's clock, which the history could then not be compared with.
-const LEFT_OUT: &str = "clock";
+/// After these a backup may be dated by clocks that are ahead, which the history could not be compared with.
+const LEFT_OUT: [&str; 2] = ["clock", "suspend"];
 
 #[derive(Debug)]
 struct Call {
@@ -47,7 +47,7 @@ pub(crate) fn run() {
     let mut options = Options::given(60, Pace { calm_ms: 2000..5000, ..Pace::fast() });
     let repository = home.path().join("backups").display().to_string();
     if options.faults.is_empty() {
-        let faults = ALL.iter().filter(|fault| !fault.is_on_request && fault.name != LEFT_OUT);
+        let faults = ALL.iter().filter(|fault| !fault.is_on_request && !LEFT_OUT.contains(&fault.name));
         options.faults = faults.map(|fault| fault.name.to_owned()).collect();
     }
     options.extra += &format!("\nbackup = {{ repository = '{repository}', interval = '1s' }}");

@@ -5,7 +5,7 @@ use crate::caller::Findings;
 use crate::checker;
 use crate::clients::Clients;
 use crate::course::Course;
-use crate::faults::{ALL, Fault, Kind, named, needs_block_device, needs_volatile_disks};
+use crate::faults::{ALL, Fault, Kind, named, needs_block_device, needs_fake_clocks, needs_volatile_disks};
 use crate::holdings::Holdings;
 use crate::hostile_user::HostileUser;
 use crate::report::Report;
@@ -179,9 +179,10 @@ fn choose(options: &Options, not_done: &mut Vec<String>) -> Vec<&'static Fault> 
         chosen = ALL.iter().filter(|fault| !fault.is_on_request).collect();
     }
     let is_chosen = |chosen: &[&Fault], name: &str| chosen.iter().any(|fault| fault.name == name);
-    if faketime().is_none() && is_chosen(&chosen, "clock") {
-        not_done.push("clock: libfaketime is not installed (Debian's package libfaketime)".to_owned());
-        chosen.retain(|fault| fault.name != "clock");
+    if faketime().is_none() {
+        let why = "libfaketime is not installed (Debian's package libfaketime)";
+        let impossible = chosen.extract_if(.., |fault| needs_fake_clocks(fault.name));
+        not_done.extend(impossible.map(|fault| format!("{}: {why}", fault.name)));
     }
     if let Some(why) = crate::volatile::obstacle() {
         let impossible = chosen.extract_if(.., |fault| needs_volatile_disks(fault.name));
@@ -210,7 +211,8 @@ impl Run {
             has_small_disks: is_chosen("full-disk"),
             has_volatile_disks: chosen.iter().any(|fault| needs_volatile_disks(fault.name))
                 || options.standing.flush_time().is_some(),
-            fakes_clocks: is_chosen("clock") || options.standing == StandingCondition::WrongClock,
+            fakes_clocks: chosen.iter().any(|fault| needs_fake_clocks(fault.name))
+                || options.standing == StandingCondition::WrongClock,
             standing: options.standing,
             extra: options.extra.clone(),
         };
@@ -316,8 +318,9 @@ impl Run {
 
 /// Whether the cluster must still keep its promises under both faults at once, and both faults can end.
 fn may_go_together(one: &Fault, other: &Fault) -> bool {
-    let is_alone =
-        |fault: &Fault| matches!(fault.name, "restart" | "restart-all" | "power-cut-all" | "revoke");
+    let is_alone = |fault: &Fault| {
+        matches!(fault.name, "restart" | "restart-all" | "power-cut-all" | "revoke" | "no-clock" | "suspend")
+    };
     one.kind != other.kind && !is_alone(one) && !is_alone(other)
 }
 

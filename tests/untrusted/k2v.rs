@@ -3,7 +3,7 @@
 use crate::control::{ACCESS_KEY, BUCKET_NAME, founded_cluster};
 use actix_web::http::header::HeaderMap;
 use std::sync::{Arc, LazyLock};
-use troupe_base::cluster_time::TtlStart;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::limits::VALUE_BYTES_MAX_DEFAULT;
 use troupe_causality::TokenKey;
 use troupe_control::ControlSnapshot;
@@ -18,7 +18,7 @@ use troupe_gateway::http::{ApiError, Grant, Query, Requester, Target, check_head
 /// Reads one body as each call would. Refusals are made into the text that a client would see.
 pub(crate) fn parse_bodies(body: &[u8], tokens: &TokenKey) {
     let grant = &grant();
-    let _ = parse_insert_batch(body, None, grant, tokens, VALUE_BYTES_MAX_DEFAULT, TtlStart::default())
+    let _ = parse_insert_batch(body, None, grant, tokens, VALUE_BYTES_MAX_DEFAULT, ClusterTime::default())
         .map_err(|e| e.to_string());
     let _ = parse_read_batch(body, grant).map_err(|e| e.to_string());
     let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());
@@ -27,7 +27,7 @@ pub(crate) fn parse_bodies(body: &[u8], tokens: &TokenKey) {
     if let Ok(partition) = grant.partition("pk") {
         let _ = parse_poll_range(body, &partition, tokens).map_err(|e| e.to_string());
         let _ = parse_take(body, grant, partition.clone()).map_err(|e| e.to_string());
-        let _ = parse_transact(body, grant, partition, VALUE_BYTES_MAX_DEFAULT, TtlStart::default())
+        let _ = parse_transact(body, grant, partition, VALUE_BYTES_MAX_DEFAULT, ClusterTime::default())
             .map_err(|e| e.to_string());
     }
 }

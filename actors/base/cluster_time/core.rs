@@ -20,77 +20,91 @@ pub struct ClockReading {
     pub monotonic_ms: u64,
 }
 
-/// The cluster's time. Where clocks disagree, each field errs to the side on which a value lasts longer.
+/// What a node knows of the time: how late it is at the earliest, and at the latest. The times ascend, except `estimate`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterTime {
-    /// Values are hidden by this time: the latest that a majority of the *known* clocks have reached.
-    pub now: WallMs,
-    /// Where a time to live begins.
-    pub ttl_start: TtlStart,
-    /// The latest time that the clocks of a majority of all nodes have reached without a distrusted jump. It is zero
-    /// while no majority is known, and never later than `now`.
-    pub agreed: WallMs,
     /// Values are deleted in the background by this time: `agreed`, or this node's clock if that is earlier.
     pub deletes_upto: WallMs,
-    /// How far this node's wall clock has jumped ahead (or back, if negative), as long as the jump is distrusted.
-    pub jump_ms: Option<i64>,
-    /// How long this node was stopped by its clock, as long as it distrusts that.
-    pub start_gap_ms: Option<u64>,
-}
-
-/// The time from which a time to live counts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct TtlStart {
-    /// The median of the known clocks, or the later of the two in the middle.
-    pub at: WallMs,
-    /// How much earlier that would be without the jumps that their nodes distrust.
-    pub distrusted_ms: u64,
-}
-
-/// The part of the [`ClusterTime`] by which a request judges values. The fields ascend.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ExpiryTime {
-    /// [`ClusterTime::agreed`].
+    /// The latest time that a majority of *all* nodes have reached and trust; zero while no majority is known.
     pub agreed: WallMs,
-    /// [`ClusterTime::now`].
-    pub hides_upto: WallMs,
-    /// [`TtlStart::at`].
-    pub latest: WallMs,
+    /// Dots follow this time: `earliest`, but only as far as this node trusts its clock while no majority is known.
+    pub for_dots: WallMs,
+    /// The latest time that a majority of the *known* clocks have reached. Values are hidden by it.
+    pub earliest: WallMs,
+    /// The median of the known clocks, or the later of the two in the middle. A time to live begins at it.
+    pub latest: Result<WallMs, TimeUnknown>,
+    /// How much earlier `latest` would be without the jumps that their nodes distrust.
+    pub distrusted_ms: u64,
+    /// The time for clients: this node's clock, unless it is behind or outvoted by more than [`CLOCK_OFF_MS`].
+    pub estimate: WallMs,
 }
+
+/// Any time may have passed since [`ClusterTime::earliest`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("this depends on the time, and the node cannot trust its clock: try again, or see `troupe status`")]
+pub struct TimeUnknown;
 
 impl ClusterTime {
-    /// The time for clients and credentials: this node's wall clock `own`, unless the others outvote it by more than
-    /// [`CLOCK_OFF_MS`]. A node by itself, or one of two, is never outvoted.
-    pub fn correct(&self, own: WallMs) -> WallMs {
-        let nearest = own.max(self.now).min(self.ttl_start.at);
-        if nearest.0.abs_diff(own.0) > CLOCK_OFF_MS { nearest } else { own }
+    /// Whether the `estimate` has reached `unix_ms`. Fails if it has not, but a clock that is far ahead of it may have.
+    pub fn has_passed(&self, unix_ms: u64) -> Result<bool, TimeUnknown> {
+        if unix_ms <= self.estimate.0 {
+            return Ok(true);
+        }
+        if unix_ms <= self.latest?.0 {
+            self.current()?;
+        }
+        Ok(false)
     }
 
-    /// The times by which a request judges values.
-    pub fn for_values(&self) -> ExpiryTime {
-        ExpiryTime { agreed: self.agreed, hides_upto: self.now, latest: self.ttl_start.at }
+    /// The `estimate`, if it is at most [`CLOCK_OFF_MS`] before the latest time.
+    pub fn current(&self) -> Result<WallMs, TimeUnknown> {
+        let is_near = self.latest?.0 <= self.estimate.0 + CLOCK_OFF_MS;
+        is_near.then_some(self.estimate).ok_or(TimeUnknown)
     }
 }
 
-impl From<WallMs> for ExpiryTime {
+impl From<WallMs> for ClusterTime {
     /// The time of a cluster whose clocks all show `now`.
-    fn from(now: WallMs) -> ExpiryTime {
-        ExpiryTime { agreed: now, hides_upto: now, latest: now }
+    fn from(now: WallMs) -> ClusterTime {
+        ClusterTime {
+            deletes_upto: now,
+            agreed: now,
+            for_dots: now,
+            earliest: now,
+            latest: Ok(now),
+            distrusted_ms: 0,
+            estimate: now,
+        }
     }
+}
+
+impl Default for ClusterTime {
+    fn default() -> ClusterTime {
+        WallMs(0).into()
+    }
+}
+
+/// Why a node distrusts its own wall clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClockDoubt {
+    /// How far the clock is ahead of the time that the node trusts (or behind it, if negative).
+    pub jump_ms: Option<i64>,
+    /// How long the node was stopped by that clock.
+    pub start_gap_ms: Option<u64>,
 }
 
 /// What a node tells its peers of its wall clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockReport {
     pub wall: WallMs,
-    /// How far it is ahead of the time that the node trusts, after a jump or a long stop. Peers delete by that time.
-    pub distrusted_ms: u64,
+    /// How far it is ahead of the time that the node is certain of; negative if the clock is behind that.
+    pub distrusted_ms: i64,
 }
 
 /// What a node remembers of the time across a stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SavedTime {
-    /// The latest time that the node trusted.
+    /// The latest time that had certainly come.
     pub trusted: WallMs,
     /// How long the node has run since it began to doubt its clock; zero if it has no doubt.
     pub doubted_ms: u64,
@@ -99,9 +113,10 @@ pub struct SavedTime {
 }
 
 impl SavedTime {
-    /// Whether the clock has jumped since `before`, so that saving must not wait.
+    /// Whether the clock has jumped or the time has gone back since `before`, so that saving must not wait.
     pub fn has_jumped_since(&self, before: &SavedTime) -> bool {
         self.jump_ms.abs_diff(before.jump_ms) > CLOCK_JUMP_MS_MIN
+            || before.trusted.0.saturating_sub(self.trusted.0) > CLOCK_OFF_MS
     }
 }
 
@@ -114,6 +129,10 @@ pub struct ClockCore {
     jump: Option<(i64, u64)>,
     /// `None` unless the node doubts how long it was stopped.
     resumed: Option<ResumedTime>,
+    /// This node's offset when a peer last showed that the monotonic clock had not stood still.
+    awake: i64,
+    /// The offset ahead of `awake` that the wall clock has leapt to, and the monotonic time at which that was noticed.
+    leap: Option<(i64, u64)>,
     /// The other nodes whose clocks count.
     peers: BTreeSet<NodeId>,
     /// The reported clocks, also of members that do not count yet. So a majority is still known when they get a role.
@@ -132,7 +151,9 @@ struct ResumedTime {
 struct PeerClock {
     offset: i64,
     /// [`ClockReport::distrusted_ms`].
-    distrusted_ms: u64,
+    distrusted_ms: i64,
+    /// How long the report may have been on its way.
+    transit_ms: u64,
     /// The monotonic time of the report.
     reported_ms: u64,
     /// The monotonic time since which all reports have been too early.
@@ -145,13 +166,30 @@ pub struct ClockEstimate {
     trusted: i64,
     /// The latest offset at which this node's clock counts towards a majority.
     resumed: Option<i64>,
-    /// The offsets of the peers that have reported, ascending.
-    peers: Vec<i64>,
-    /// The same without the jumps ahead that the peers distrust, ascending.
+    awake: i64,
+    /// The offsets of the peers that have reported, each list ascending: see [`PeerClock`].
+    peers_earliest: Vec<i64>,
     peers_trusted: Vec<i64>,
+    peers_latest: Vec<i64>,
     /// The number of nodes whose clocks count, this one included.
     nodes: usize,
 }
+
+/// The offsets between which this node's own clocks put the time.
+struct OwnClock {
+    /// `earliest` without a doubted stop.
+    certain: i64,
+    earliest: i64,
+    /// [`NO_BOUND`] if the wall clock is behind the trusted time by more than [`CLOCK_OFF_MS`].
+    latest: i64,
+    doubt: ClockDoubt,
+}
+
+/// The latest offset of a clock that is behind. It is below all others, so a median ignores a minority of such clocks.
+const NO_BOUND: i64 = i64::MIN;
+
+/// The end of the distrust of a clock that was behind at the start. Nobody has set it, so waiting does not make it right.
+const NEVER: u64 = u64::MAX;
 
 impl ClockCore {
     /// A node by itself. It has nothing to compare its wall clock with, and so trusts it.
@@ -160,6 +198,8 @@ impl ClockCore {
             trusted: offset(now.wall, now),
             jump: None,
             resumed: None,
+            awake: offset(now.wall, now),
+            leap: None,
             peers: BTreeSet::new(),
             clocks: BTreeMap::new(),
         }
@@ -169,10 +209,16 @@ impl ClockCore {
     ///
     /// A jump that the node distrusted stays distrusted. After such a jump, or if the clock is far ahead of the saved
     /// time, the node cannot tell a long stop from a wrong clock. Its clock then counts for deletions as if the node had
-    /// never stopped, until its peers confirm the time or it has run for [`CLOCK_DISTRUST_MS`] in all.
+    /// never stopped, until its peers confirm the time or it has run for [`CLOCK_DISTRUST_MS`] in all. If the clock is
+    /// behind the saved time, that time counts on in its place.
     pub fn resume(&mut self, now: ClockReading, saved: SavedTime) {
         let own = offset(now.wall, now);
         let before = offset(saved.trusted, now);
+        if is_behind(own, before) && !is_on(Mutation::OldClockTrustedAtStart) {
+            self.trusted = before;
+            self.jump = Some((own, NEVER));
+            return;
+        }
         let until_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
         let has_jumped = saved.jump_ms > 0 && !is_on(Mutation::ClockJumpForgottenAtRestart);
         let without_jump = own.saturating_sub_unsigned(saved.jump_ms);
@@ -191,15 +237,16 @@ impl ClockCore {
     /// What the next run needs.
     pub fn to_save(&self, now: ClockReading) -> SavedTime {
         let estimate = self.estimate();
-        let time = estimate.at(now);
-        let report = estimate.own_report(now);
+        let agreed = estimate.at(now).agreed;
+        let OwnClock { certain, doubt, .. } = estimate.own(now);
+        let jump_ms = doubt.jump_ms.map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned());
         let in_an_hour_ms = now.monotonic_ms + CLOCK_DISTRUST_MS;
-        let of_jump = time.jump_ms.map(|_| self.jump.map_or(in_an_hour_ms, |(_, until_ms)| until_ms));
-        let of_gap = time.start_gap_ms.and(self.resumed).map(|resumed| resumed.until_ms);
+        let of_jump = self.jump.filter(|_| jump_ms > 0).map(|(_, until_ms)| until_ms);
+        let of_gap = doubt.start_gap_ms.and(self.resumed).map(|resumed| resumed.until_ms);
         SavedTime {
-            trusted: WallMs(report.wall.0.saturating_sub(report.distrusted_ms)),
+            trusted: if agreed > WallMs(0) { agreed } else { time(certain, now) },
             doubted_ms: of_jump.max(of_gap).map_or(0, |until_ms| in_an_hour_ms.saturating_sub(until_ms)),
-            jump_ms: time.jump_ms.map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned()),
+            jump_ms,
         }
     }
 
@@ -209,9 +256,20 @@ impl ClockCore {
     }
 
     /// Follows this node's wall clock, unless it has jumped. A jump is trusted once it has lasted for
-    /// [`CLOCK_DISTRUST_MS`]. So is the jump of a peer that has been silent for as long.
+    /// [`CLOCK_DISTRUST_MS`]. So is the jump ahead of a peer that has been silent for as long.
     pub fn tick(&mut self, now: ClockReading) {
         let own = offset(now.wall, now);
+        if !is_behind(own, self.trusted) && self.jump.take_if(|(_, until_ms)| *until_ms == NEVER).is_some() {
+            // The time has come. The node goes on as if it had started with it.
+            let saved = SavedTime { trusted: time(self.trusted, now), doubted_ms: 0, jump_ms: 0 };
+            self.trusted = own;
+            self.resume(now, saved);
+        }
+        let agrees = |peer: &PeerClock| peer.distrusted_ms == 0 && peer.offset.abs_diff(own) <= CLOCK_OFF_MS;
+        if is_behind(own, self.trusted) && self.is_confirmed(agrees) {
+            self.trust(now);
+        }
+        self.note_leap(now);
         let same_jump = self.jump.filter(|(to, _)| !is_jump(*to, own));
         let until_ms = same_jump.map_or(now.monotonic_ms + CLOCK_DISTRUST_MS, |(_, until_ms)| until_ms);
         if is_jump(self.trusted, own) && now.monotonic_ms < until_ms {
@@ -223,11 +281,11 @@ impl ClockCore {
         self.clocks.retain(|node, clock| {
             let is_silent = now.monotonic_ms.saturating_sub(clock.reported_ms) >= CLOCK_DISTRUST_MS;
             if is_silent {
-                clock.distrusted_ms = 0;
+                clock.distrusted_ms = clock.distrusted_ms.min(0);
             }
             !is_silent || self.peers.contains(node)
         });
-        let is_confirmed = self.is_confirmed(own.min(self.trusted));
+        let is_confirmed = self.is_confirmed(|peer| !is_ahead(own.min(self.trusted), peer.trusted()));
         self.resumed.take_if(|resumed| is_confirmed || resumed.until_ms <= now.monotonic_ms);
     }
 
@@ -236,24 +294,40 @@ impl ClockCore {
         self.peers.iter().filter_map(|peer| self.clocks.get(peer))
     }
 
-    /// Whether the trusted clocks of a majority have reached `own` without this node's, or that of its only peer.
-    fn is_confirmed(&self, own: i64) -> bool {
-        let confirming = self.peer_clocks().filter(|peer| !is_ahead(own, peer.trusted()));
+    /// Starts the wait for a peer's report if the wall clock is ahead of `awake`. Returns how long it has lasted.
+    fn note_leap(&mut self, now: ClockReading) -> u64 {
+        let own = offset(now.wall, now);
+        self.leap.take_if(|(to, _)| to.abs_diff(own) > CLOCK_JUMP_MS_MIN);
+        if !is_ahead(own, self.awake) {
+            self.awake = own;
+            return 0;
+        }
+        now.monotonic_ms.saturating_sub(self.leap.get_or_insert((own, now.monotonic_ms)).1)
+    }
+
+    /// Whether a majority `agrees` without this node, or its only peer does.
+    fn is_confirmed(&self, agrees: impl Fn(&PeerClock) -> bool) -> bool {
+        let confirming = self.peer_clocks().filter(|peer| agrees(peer));
         confirming.count() >= majority_of(self.peers.len() + 1).min(self.peers.len()).max(1)
     }
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
     pub fn trust(&mut self, now: ClockReading) {
         self.trusted = offset(now.wall, now);
+        self.awake = self.trusted;
         self.jump = None;
         self.resumed = None;
     }
 
-    /// A peer's message has arrived, with the peer's clock when it was sent.
+    /// A peer's message has arrived, with the peer's clock when it was sent, at most `transit_ms` ago.
     ///
     /// A delay on the way or a pause of this node makes that clock seem behind. So a report that is earlier than expected
     /// counts only if the following ones are too.
-    pub fn report(&mut self, now: ClockReading, peer: NodeId, report: ClockReport) {
+    pub fn report(&mut self, now: ClockReading, peer: NodeId, report: ClockReport, transit_ms: u64) {
+        // The first messages after a suspension may have waited since before it.
+        if self.note_leap(now) >= PEER_CLOCK_SETBACK_MS && self.peers.contains(&peer) {
+            self.awake = offset(now.wall, now);
+        }
         let ClockReport { wall, distrusted_ms } = report;
         let reported = offset(wall, now);
         if let Some(known) = self.clocks.get_mut(&peer)
@@ -265,67 +339,123 @@ impl ClockCore {
             }
         }
         let reported_ms = now.monotonic_ms;
-        self.clocks
-            .insert(peer, PeerClock { offset: reported, distrusted_ms, reported_ms, behind_since_ms: None });
+        let transit_ms = if is_on(Mutation::ClockTransitIgnored) { 0 } else { transit_ms };
+        let clock =
+            PeerClock { offset: reported, distrusted_ms, transit_ms, reported_ms, behind_since_ms: None };
+        self.clocks.insert(peer, clock);
     }
 
     /// The estimate that holds until the next change.
     pub fn estimate(&self) -> ClockEstimate {
-        let (mut peers, mut peers_trusted): (Vec<_>, Vec<_>) =
-            self.peer_clocks().map(|peer| (peer.offset, peer.trusted())).unzip();
-        peers.sort_unstable();
-        peers_trusted.sort_unstable();
-        let resumed = self.resumed.map(|resumed| resumed.offset);
-        ClockEstimate { trusted: self.trusted, resumed, peers, peers_trusted, nodes: self.peers.len() + 1 }
+        let ascending = |bound: fn(&PeerClock) -> i64| {
+            let mut offsets: Vec<i64> = self.peer_clocks().map(bound).collect();
+            offsets.sort_unstable();
+            offsets
+        };
+        ClockEstimate {
+            trusted: self.trusted,
+            resumed: self.resumed.map(|resumed| resumed.offset),
+            awake: self.awake,
+            peers_earliest: ascending(PeerClock::earliest),
+            peers_trusted: ascending(PeerClock::trusted),
+            peers_latest: ascending(PeerClock::latest),
+            nodes: self.peers.len() + 1,
+        }
     }
 }
 
 impl PeerClock {
-    /// The offset that the peer trusts.
+    /// The offset that the peer is certain of.
     fn trusted(&self) -> i64 {
-        self.offset.saturating_sub_unsigned(self.distrusted_ms)
+        self.offset.saturating_sub(self.distrusted_ms).min(WALL_MS_MAX.cast_signed())
+    }
+
+    fn earliest(&self) -> i64 {
+        self.offset.max(self.trusted())
+    }
+
+    fn latest(&self) -> i64 {
+        if self.distrusted_ms < 0 { NO_BOUND } else { self.offset.saturating_add_unsigned(self.transit_ms) }
     }
 }
 
 impl ClockEstimate {
     /// The cluster's time at `now`.
     pub fn at(&self, now: ClockReading) -> ClusterTime {
-        let own = offset(now.wall, now);
-        let jump_ms = is_jump(self.trusted, own).then(|| own - self.trusted);
-        // After a jump, this node's time may be either of the two.
-        let other = if jump_ms.is_some() { self.trusted } else { own };
-        let early = own.min(other);
-        let late = own.max(other);
-        let time = |offset: i64| WallMs(now.monotonic_ms.saturating_add_signed(offset));
-        let known = self.peers.len() + 1;
-        let resumed = self.resumed.filter(|resumed| *resumed < early);
-        let agreed = majority_time(self.nodes, &self.peers_trusted, Some(resumed.unwrap_or(early)));
-        let of_known = majority_time(known, &self.peers, Some(early)).unwrap_or(early);
-        let start = ranked(&self.peers, known / 2, late);
-        debug_assert!(agreed <= Some(of_known), "a value is hidden before it is deleted");
-        debug_assert!(of_known <= start, "no time to live begins in the past");
-        let trusted_start = ranked(&self.peers_trusted, known / 2, resumed.unwrap_or(other));
-        let unless = |mutation, right: WallMs| if is_on(mutation) { time(early) } else { right };
-        let deletes_upto = agreed.map_or(WallMs(0), |agreed| time(agreed.min(early)));
+        let own = self.own(now);
+        let known = self.peers_earliest.len() + 1;
+        let agreed = majority_time(self.nodes, &self.peers_trusted, Some(own.certain));
+        let earliest = ranked(&self.peers_earliest, (known - 1) / 2, own.earliest);
+        let median = ranked(&self.peers_earliest, known / 2, own.earliest.max(own.latest));
+        debug_assert!(agreed <= Some(earliest), "a value is hidden before it is deleted");
+        let latest = self.latest(&own, median);
+        // A jump back leaves the trusted time at the later of the two.
+        let has_jumped_back = own.doubt.jump_ms.is_some_and(|jump_ms| jump_ms < 0);
+        let is_later = has_jumped_back && own.doubt.start_gap_ms.is_none();
+        let own_trusted = if is_later { own.earliest.max(own.latest) } else { own.certain };
+        let trusted_median = ranked(&self.peers_trusted, known / 2, own_trusted);
+        let wall = offset(now.wall, now);
+        let estimate = match wall.clamp(earliest, median) {
+            _ if own.latest == NO_BOUND => latest.unwrap_or(earliest),
+            nearest if nearest.abs_diff(wall) > CLOCK_OFF_MS => nearest,
+            _ => wall,
+        };
+        let time = |offset| time(offset, now);
+        let unless = |mutation, right: WallMs| if is_on(mutation) { time(own.earliest) } else { right };
+        let deletes_upto = agreed.map_or(WallMs(0), |agreed| time(agreed.min(own.earliest).min(wall)));
         ClusterTime {
-            now: unless(Mutation::HiddenByOwnClock, time(of_known)),
-            ttl_start: TtlStart {
-                at: unless(Mutation::TtlFromOwnClock, time(start)),
-                distrusted_ms: if is_ahead(start, trusted_start) { start.abs_diff(trusted_start) } else { 0 },
-            },
-            agreed: agreed.map_or(WallMs(0), time),
             deletes_upto: unless(Mutation::DeletedByOwnClock, deletes_upto),
-            jump_ms,
-            start_gap_ms: resumed.map(|resumed| early.abs_diff(resumed)),
+            agreed: agreed.map_or(WallMs(0), time),
+            for_dots: time(if agreed.is_some() { earliest } else { earliest.min(own.certain) }),
+            earliest: unless(Mutation::HiddenByOwnClock, time(earliest)),
+            latest: latest.map(|latest| unless(Mutation::TtlFromOwnClock, time(latest))),
+            distrusted_ms: if is_ahead(median, trusted_median) { median.abs_diff(trusted_median) } else { 0 },
+            estimate: time(estimate),
         }
+    }
+
+    /// Why this node distrusts its clock at `now`.
+    pub fn doubt(&self, now: ClockReading) -> ClockDoubt {
+        self.own(now).doubt
     }
 
     /// What this node tells its peers at `now`.
     pub fn own_report(&self, now: ClockReading) -> ClockReport {
-        let ClusterTime { jump_ms, start_gap_ms, .. } = self.at(now);
-        let jump_ms = jump_ms.map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned());
-        ClockReport { wall: now.wall, distrusted_ms: jump_ms.saturating_add(start_gap_ms.unwrap_or(0)) }
+        ClockReport { wall: now.wall, distrusted_ms: offset(now.wall, now) - self.own(now).certain }
     }
+
+    /// The upper bound of the time, given the `median` of the clocks' lower bounds.
+    fn latest(&self, own: &OwnClock, median: i64) -> Result<i64, TimeUnknown> {
+        let bound = ranked(&self.peers_latest, self.peers_latest.len().div_ceil(2), own.latest);
+        // A leap of the wall clock may be a suspension, by which all that is known of the peers lags.
+        let may_have_slept = is_ahead(own.latest, self.awake) && !is_on(Mutation::SuspensionIgnored);
+        // A clock that agrees with the others is more exact than their reports.
+        let counts = may_have_slept || !is_ahead(own.latest, bound);
+        let reached = if counts { median.max(own.latest) } else { median };
+        if is_behind(bound, reached) { Err(TimeUnknown) } else { Ok(bound.max(reached)) }
+    }
+
+    fn own(&self, now: ClockReading) -> OwnClock {
+        let wall = offset(now.wall, now);
+        let jump_ms = is_jump(self.trusted, wall).then(|| wall - self.trusted);
+        // After a jump, the time may be either of the two.
+        let other = if jump_ms.is_some() { self.trusted } else { wall };
+        let proven = self.resumed.map_or(other, |resumed| resumed.min(other));
+        let is_behind = is_behind(wall, other);
+        let earliest = if is_behind { wall.max(proven) } else { wall.min(other) };
+        let latest = if is_behind { NO_BOUND } else { wall.max(other) };
+        let start_gap_ms = (proven < earliest).then(|| earliest.abs_diff(proven));
+        OwnClock {
+            certain: earliest.min(proven),
+            earliest,
+            latest,
+            doubt: ClockDoubt { jump_ms, start_gap_ms },
+        }
+    }
+}
+
+fn time(offset: i64, now: ClockReading) -> WallMs {
+    WallMs(now.monotonic_ms.saturating_add_signed(offset))
 }
 
 fn offset(wall: WallMs, now: ClockReading) -> i64 {
@@ -339,6 +469,11 @@ fn is_jump(from: i64, to: i64) -> bool {
 /// Whether `offset` is later than `other` by more than right clocks differ.
 fn is_ahead(offset: i64, other: i64) -> bool {
     offset > other.saturating_add_unsigned(CLOCK_JUMP_MS_MIN)
+}
+
+/// Whether `offset` is so much earlier than `other` that one of them is wrong.
+fn is_behind(offset: i64, other: i64) -> bool {
+    offset.saturating_add_unsigned(CLOCK_OFF_MS) < other
 }
 
 /// The latest time that the clocks of a majority of `nodes` nodes have reached; `None` if too few clocks are known.
@@ -378,18 +513,23 @@ mod tests {
                     at(own),
                     NodeId([peer; 32]),
                     ClockReport { wall: WallMs(*wall), distrusted_ms: 0 },
+                    0,
                 );
             }
-            core.estimate().at(at(own)).correct(WallMs(own)).0
+            core.estimate().at(at(own)).estimate.0
         };
         for wrong in [RIGHT - CLOCK_DISTRUST_MS, RIGHT + CLOCK_OFF_MS + 1] {
             for started in [RIGHT, wrong] {
                 assert_eq!(corrected(started, wrong, &[RIGHT, RIGHT]), RIGHT);
-                assert_eq!(corrected(started, RIGHT, &[wrong, RIGHT]), RIGHT);
-                assert_eq!(corrected(started, RIGHT, &[wrong]), RIGHT);
-                assert_eq!(corrected(started, RIGHT, &[]), RIGHT, "a single node's clock was set right");
+                assert_eq!(corrected(started.min(RIGHT), RIGHT, &[wrong, RIGHT]), RIGHT);
             }
+            assert_eq!(corrected(RIGHT, RIGHT, &[wrong]), RIGHT);
         }
+        assert_eq!(
+            corrected(RIGHT - CLOCK_DISTRUST_MS, RIGHT, &[]),
+            RIGHT,
+            "a single node's clock was set right"
+        );
         assert_eq!(corrected(RIGHT, RIGHT, &[RIGHT - CLOCK_OFF_MS; 2]), RIGHT);
     }
 

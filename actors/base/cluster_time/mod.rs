@@ -1,13 +1,13 @@
-//! The cluster's time, by which values expire. One wrong clock neither hides nor deletes a value early.
+//! The cluster's time, by which values and credentials expire. One wrong clock ends nothing early.
 //!
-//! [`majority_time`] defines it, [`ClockCore`] keeps the clocks, and [`ClusterClock`] is the handle that reads this machine's clocks for it.
+//! [`ClusterTime`] tells it, [`ClockCore`] keeps the clocks, and [`ClusterClock`] is the handle that reads this machine's clocks for it.
 
 mod core;
 #[cfg(test)]
 mod tests;
 
 pub use self::core::{
-    ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, ExpiryTime, SavedTime, TtlStart,
+    ClockCore, ClockDoubt, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime, TimeUnknown,
     majority_time,
 };
 
@@ -20,10 +20,14 @@ use std::time::Instant;
 /// The clock of the node that this process runs. Like the wall clock that it corrects, it is one for the process.
 static OF_PROCESS: OnceLock<ClusterClock> = OnceLock::new();
 
-/// The time by which signatures, credentials and request ids are judged, and which clients are told: see
-/// [`ClusterTime::correct`]. In a process that runs no node, it is the wall clock.
+/// The cluster's time. In a process that runs no node, it is the wall clock.
+pub fn cluster_time() -> ClusterTime {
+    OF_PROCESS.get().map_or_else(|| wall_now().into(), ClusterClock::now)
+}
+
+/// [`ClusterTime::estimate`]. It may be far too early: see [`ClusterTime::current`].
 pub fn cluster_now() -> WallMs {
-    OF_PROCESS.get().map_or_else(wall_now, ClusterClock::corrected)
+    cluster_time().estimate
 }
 
 /// Tells the cluster's time without a lock. Cheap to clone.
@@ -48,25 +52,18 @@ impl ClusterClock {
         ClusterClock { shared: Arc::new(Shared { started, core: Mutex::new(core), estimate }) }
     }
 
-    /// Makes this the clock behind [`cluster_now`], unless the process has one.
+    /// Makes this the clock behind [`cluster_time`], unless the process has one.
     pub fn install(&self) {
         OF_PROCESS.get_or_init(|| self.clone());
     }
 
-    /// See [`ClusterTime::correct`].
-    pub fn corrected(&self) -> WallMs {
-        let now = read(self.shared.started);
-        self.shared.estimate.load().at(now).correct(now.wall)
-    }
-
-    /// The times by which a request judges values.
-    pub fn now(&self) -> ExpiryTime {
-        self.read().for_values()
-    }
-
-    /// The cluster's time for each purpose.
-    pub fn read(&self) -> ClusterTime {
+    pub fn now(&self) -> ClusterTime {
         self.shared.estimate.load().at(read(self.shared.started))
+    }
+
+    /// See [`ClockEstimate::doubt`].
+    pub fn doubt(&self) -> ClockDoubt {
+        self.shared.estimate.load().doubt(read(self.shared.started))
     }
 
     /// See [`ClockEstimate::own_report`].
@@ -100,8 +97,8 @@ impl ClusterClock {
     }
 
     /// See [`ClockCore::report`].
-    pub fn report(&self, peer: NodeId, report: ClockReport) {
-        self.change(|core, now| core.report(now, peer, report));
+    pub fn report(&self, peer: NodeId, report: ClockReport, transit_ms: u64) {
+        self.change(|core, now| core.report(now, peer, report, transit_ms));
     }
 
     fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {

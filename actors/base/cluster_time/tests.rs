@@ -30,21 +30,28 @@ fn peer(number: u8) -> NodeId {
     NodeId([number; 32])
 }
 
+/// A report that took no time.
+fn report(core: &mut ClockCore, now: ClockReading, peer: NodeId, report: ClockReport) {
+    core.report(now, peer, report, 0);
+}
+
 /// A node whose clock is wrong by `own`, with peers whose clocks are wrong by so much, or unknown.
 fn node(own: i64, peers: &[Option<i64>]) -> ClockCore {
     let mut core = ClockCore::new(reading(0, own));
     core.set_peers((0..).zip(peers).map(|(number, _)| peer(number)));
     for (number, wrong) in (0..).zip(peers) {
-        wrong.inspect(|wrong| core.report(reading(0, own), peer(number), trusted(0, *wrong)));
+        wrong.inspect(|wrong| report(&mut core, reading(0, own), peer(number), trusted(0, *wrong)));
     }
     core
 }
 
+const UNKNOWN: i64 = i64::MAX;
+
 /// How wrong the times are by which values are hidden, times to live begin, and values are deleted.
 fn errors(core: &ClockCore, now: ClockReading) -> [i64; 3] {
     let time = core.estimate().at(now);
-    [time.now, time.ttl_start.at, time.deletes_upto]
-        .map(|time| time.0.cast_signed() - (START + now.monotonic_ms).cast_signed())
+    let error = |time: WallMs| time.0.cast_signed() - (START + now.monotonic_ms).cast_signed();
+    [error(time.earliest), time.latest.map_or(UNKNOWN, error), error(time.deletes_upto)]
 }
 
 #[test]
@@ -61,12 +68,12 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     let almost = reading(CLOCK_DISTRUST_MS - 1, DAY);
     core.tick(almost);
     assert_eq!(errors(&core, almost), [DAY, DAY, 0]);
-    assert_eq!(core.estimate().at(almost).start_gap_ms, Some(DAY.cast_unsigned()));
-    assert_eq!(errors(&core, reading(500, -DAY)), [-DAY, DAY, -DAY], "never later than its clock");
+    assert_eq!(core.estimate().doubt(almost).start_gap_ms, Some(DAY.cast_unsigned()));
+    assert_eq!(errors(&core, reading(500, -DAY)), [0, UNKNOWN, -DAY], "never later than its clock");
 
     let mut restarted = node(DAY, &[]);
     restarted.resume(reading(0, DAY), core.to_save(almost));
-    assert!(restarted.estimate().at(reading(0, DAY)).start_gap_ms.is_some());
+    assert!(restarted.estimate().doubt(reading(0, DAY)).start_gap_ms.is_some());
     restarted.tick(reading(1, DAY));
     assert_eq!(errors(&restarted, reading(1, DAY)), [DAY; 3], "the hour does not begin anew");
 
@@ -108,7 +115,7 @@ fn a_restart_keeps_a_jump_distrusted_for_the_rest_of_its_hour() {
 #[test]
 fn the_clock_of_a_member_counts_from_the_moment_in_which_it_gets_a_role() {
     let mut core = node(DAY, &[]);
-    core.report(reading(0, DAY), peer(0), trusted(0, 0));
+    report(&mut core, reading(0, DAY), peer(0), trusted(0, 0));
     assert_eq!(errors(&core, reading(0, DAY)), [DAY; 3]);
     core.set_peers([peer(0), peer(1)]);
     assert_eq!(errors(&core, reading(0, DAY)), [0, DAY, 0]);
@@ -119,8 +126,8 @@ fn a_node_that_was_off_for_long_trusts_its_clock_once_its_peers_confirm_it() {
     let later = DAY.cast_unsigned();
     let mut core = restarted(node(0, &[]).to_save(reading(0, 0)), later, 0);
     core.set_peers([peer(0), peer(1)]);
-    for (number, deletes, distrusted_ms) in [(0, -DAY, later), (1, 0, 0)] {
-        core.report(reading(later, 0), peer(number), trusted(later, 0));
+    for (number, deletes, distrusted_ms) in [(0, -DAY, DAY), (1, 0, 0)] {
+        report(&mut core, reading(later, 0), peer(number), trusted(later, 0));
         core.tick(reading(later, 0));
         assert_eq!(errors(&core, reading(later, 0)), [0, 0, deletes]);
         assert_eq!(core.estimate().own_report(reading(later, 0)).distrusted_ms, distrusted_ms);
@@ -130,7 +137,7 @@ fn a_node_that_was_off_for_long_trusts_its_clock_once_its_peers_confirm_it() {
 #[test]
 fn a_peer_that_dies_while_it_distrusts_a_jump_holds_deletion_back_for_an_hour() {
     let mut core = node(DAY, &[None]);
-    core.report(reading(0, DAY), peer(0), jumped(0, DAY));
+    report(&mut core, reading(0, DAY), peer(0), jumped(0, DAY));
     for (at_ms, deletes) in [(CLOCK_DISTRUST_MS - 1, 0), (CLOCK_DISTRUST_MS, DAY)] {
         core.tick(reading(at_ms, DAY));
         assert_eq!(errors(&core, reading(at_ms, DAY)), [DAY, DAY, deletes]);
@@ -139,12 +146,12 @@ fn a_peer_that_dies_while_it_distrusts_a_jump_holds_deletion_back_for_an_hour() 
 
 #[test]
 fn a_time_to_live_records_how_much_of_its_start_is_distrusted() {
-    let distrusted = |core: &ClockCore, own| core.estimate().at(reading(5, own)).ttl_start.distrusted_ms;
+    let distrusted = |core: &ClockCore, own| core.estimate().at(reading(5, own)).distrusted_ms;
     assert_eq!(distrusted(&node(0, &[]), DAY), DAY.cast_unsigned());
     assert_eq!(distrusted(&node(0, &[]), -DAY), 0);
     assert_eq!(distrusted(&node(0, &[Some(0), Some(0)]), DAY), 0, "the jump is outvoted");
     let mut of_two = node(0, &[None]);
-    of_two.report(reading(5, 0), peer(0), jumped(5, DAY));
+    report(&mut of_two, reading(5, 0), peer(0), jumped(5, DAY));
     assert_eq!(distrusted(&of_two, 0), DAY.cast_unsigned());
 }
 
@@ -166,16 +173,100 @@ fn where_two_clocks_disagree_values_last_longer() {
 #[test]
 fn a_node_that_has_heard_no_majority_deletes_nothing() {
     let mut core = node(DAY, &[None, None]);
-    core.report(reading(0, DAY), peer(9), trusted(0, DAY));
+    report(&mut core, reading(0, DAY), peer(9), trusted(0, DAY));
     assert_eq!(core.estimate().at(reading(0, DAY)).deletes_upto, WallMs(0));
 }
 
 #[test]
-fn a_node_that_is_cut_off_keeps_the_time_of_its_peers_however_its_clock_jumps() {
+fn a_leap_of_the_clock_is_taken_for_a_suspension_until_a_peer_is_heard() {
     let mut core = node(0, &[Some(0), Some(0)]);
+    assert_eq!(errors(&core, reading(1, 5000)), [0, 5000, 0]);
     core.tick(reading(1, DAY));
-    core.tick(reading(2 * CLOCK_DISTRUST_MS, DAY));
-    assert_eq!(errors(&core, reading(2 * CLOCK_DISTRUST_MS, DAY)), [0, 0, 0]);
+    report(&mut core, reading(2, DAY), peer(0), trusted(2, 0));
+    assert_eq!(errors(&core, reading(2, DAY)), [0, UNKNOWN, 0], "the report may have waited");
+
+    let mut slept = core.clone();
+    report(&mut slept, reading(3, DAY), peer(0), trusted(3, DAY));
+    assert_eq!(errors(&slept, reading(3, DAY)), [0, DAY, 0]);
+
+    let later_ms = 2 * CLOCK_DISTRUST_MS;
+    core.tick(reading(later_ms, DAY));
+    assert_eq!(errors(&core, reading(later_ms, DAY)), [0, UNKNOWN, 0]);
+    report(&mut core, reading(later_ms, DAY), peer(0), trusted(later_ms, 0));
+    assert_eq!(errors(&core, reading(later_ms, DAY)), [0, 0, 0]);
+    report(&mut core, reading(later_ms, 2 * DAY), peer(0), trusted(later_ms, 0));
+    assert_eq!(errors(&core, reading(later_ms, 2 * DAY))[1], UNKNOWN, "another leap starts another wait");
+}
+
+/// A node that was off for a day, and whose clock is then a month behind.
+fn without_a_clock() -> ClockCore {
+    restarted(node(0, &[]).to_save(reading(0, 0)), DAY.cast_unsigned(), -30 * DAY)
+}
+
+#[test]
+fn a_node_that_starts_behind_its_saved_time_knows_no_latest_time_until_its_clock_is_set() {
+    let mut core = without_a_clock();
+    let later_ms = 2 * DAY.cast_unsigned();
+    let old = reading(later_ms, -30 * DAY);
+    core.tick(old);
+    assert_eq!(errors(&core, old), [-DAY, UNKNOWN, -30 * DAY]);
+    let time = core.estimate().at(old);
+    assert_eq!([START, START + 9 * later_ms].map(|ms| time.has_passed(ms)), [Ok(true), Err(TimeUnknown)]);
+    assert_eq!(time.current(), Err(TimeUnknown));
+    assert_eq!(errors(&restarted(core.to_save(old), later_ms, -30 * DAY), old)[..2], [-DAY, UNKNOWN]);
+
+    let right = reading(later_ms, 0);
+    core.tick(right);
+    assert_eq!(errors(&core, right), [0, 0, -DAY], "it goes on as after a long stop");
+    assert_eq!(core.estimate().at(right).current(), Ok(right.wall));
+}
+
+#[test]
+fn most_clocks_must_be_set_before_a_cluster_knows_the_time() {
+    let at_ms = DAY.cast_unsigned();
+    let old = reading(at_ms, -30 * DAY);
+    let mut core = without_a_clock();
+    let behind = core.estimate().own_report(old);
+    core.set_peers([peer(0), peer(1)]);
+    report(&mut core, old, peer(0), behind);
+    report(&mut core, old, peer(1), trusted(at_ms, 0));
+    assert_eq!(errors(&core, old)[..2], [-DAY, UNKNOWN]);
+    report(&mut core, old, peer(0), trusted(at_ms, 0));
+    assert_eq!(errors(&core, old)[..2], [0, 0]);
+    assert_eq!(core.estimate().at(old).current(), Ok(reading(at_ms, 0).wall));
+}
+
+#[test]
+fn a_saved_time_that_was_wrong_gives_way_to_the_peers() {
+    let mut core = restarted(node(DAY, &[]).to_save(reading(0, DAY)), 0, 0);
+    core.set_peers([peer(0), peer(1)]);
+    for (number, jump_ms) in [(0, Some(-DAY)), (1, None)] {
+        report(&mut core, reading(0, 0), peer(number), trusted(0, 0));
+        core.tick(reading(0, 0));
+        assert_eq!(core.estimate().doubt(reading(0, 0)).jump_ms, jump_ms);
+    }
+}
+
+#[test]
+fn a_node_that_starts_years_ahead_neither_mints_by_its_clock_nor_saves_it() {
+    let ahead = 3650 * DAY;
+    let mut core = restarted(node(0, &[]).to_save(reading(0, 0)), 0, ahead);
+    core.set_peers([peer(0), peer(1)]);
+    assert_eq!(core.estimate().at(reading(0, ahead)).for_dots, WallMs(START));
+    let now = reading(2 * CLOCK_DISTRUST_MS, ahead);
+    report(&mut core, now, peer(0), trusted(now.monotonic_ms, 0));
+    core.tick(now);
+    let right = reading(now.monotonic_ms, 0).wall;
+    assert_eq!([core.estimate().at(now).for_dots, core.to_save(now).trusted], [right; 2]);
+}
+
+#[test]
+fn the_transit_of_reports_shortens_no_time_to_live() {
+    for (own, transit_ms, latest) in [(0, 0, 0), (0, 300, 150), (-DAY, 300, 150)] {
+        let mut core = node(own, &[None, None]);
+        (0..2).for_each(|number| core.report(reading(150, own), peer(number), trusted(0, 0), transit_ms));
+        assert_eq!(errors(&core, reading(150, own))[..2], [-150, latest]);
+    }
 }
 
 #[test]
@@ -184,7 +275,7 @@ fn a_single_node_distrusts_a_jump_for_an_hour() {
     assert_eq!(errors(&core, reading(5, DAY)), [0, DAY, 0], "also before it has ticked");
     core.tick(reading(10, DAY));
     core.tick(reading(9 + CLOCK_DISTRUST_MS, DAY));
-    assert_eq!(core.estimate().at(reading(9 + CLOCK_DISTRUST_MS, DAY)).jump_ms, Some(DAY));
+    assert_eq!(core.estimate().doubt(reading(9 + CLOCK_DISTRUST_MS, DAY)).jump_ms, Some(DAY));
     core.tick(reading(10 + CLOCK_DISTRUST_MS, DAY));
     assert_eq!(errors(&core, reading(10 + CLOCK_DISTRUST_MS, DAY)), [DAY; 3]);
 }
@@ -195,12 +286,13 @@ fn another_jump_starts_the_hour_again_and_a_jump_back_ends_it() {
     core.tick(reading(0, DAY));
     core.tick(reading(CLOCK_DISTRUST_MS, 2 * DAY));
     assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS, 2 * DAY)), [0, 2 * DAY, 0]);
-    assert_eq!(core.estimate().at(reading(CLOCK_DISTRUST_MS, 0)).jump_ms, None);
+    assert_eq!(core.estimate().doubt(reading(CLOCK_DISTRUST_MS, 0)).jump_ms, None);
 }
 
 #[test]
 fn a_clock_that_is_set_back_shortens_no_time_to_live() {
-    assert_eq!(errors(&node(0, &[]), reading(5, -DAY)), [-DAY, 0, -DAY]);
+    assert_eq!(errors(&node(0, &[]), reading(5, -5000)), [-5000, 0, -5000]);
+    assert_eq!(errors(&node(0, &[]), reading(5, -DAY)), [0, UNKNOWN, -DAY]);
 }
 
 #[test]
@@ -214,7 +306,7 @@ fn an_operator_ends_the_distrust() {
 fn clocks_that_all_jump_together_hide_values_but_delete_none() {
     let mut core = node(0, &[Some(0), Some(0)]);
     for number in 0..2 {
-        core.report(reading(5, DAY), peer(number), jumped(5, DAY));
+        report(&mut core, reading(5, DAY), peer(number), jumped(5, DAY));
     }
     assert_eq!(errors(&core, reading(5, DAY)), [DAY, DAY, 0]);
 }
@@ -223,35 +315,36 @@ fn clocks_that_all_jump_together_hide_values_but_delete_none() {
 fn a_node_that_starts_during_a_jump_of_all_clocks_deletes_by_it_only_once_a_majority_trusts_it() {
     let mut core = node(DAY, &[None, None]);
     for number in 0..2 {
-        core.report(reading(5, DAY), peer(number), jumped(5, DAY));
+        report(&mut core, reading(5, DAY), peer(number), jumped(5, DAY));
     }
     assert_eq!(errors(&core, reading(5, DAY)), [DAY, DAY, 0]);
-    core.report(reading(6, DAY), peer(1), trusted(6, DAY));
+    report(&mut core, reading(6, DAY), peer(1), trusted(6, DAY));
     assert_eq!(errors(&core, reading(6, DAY)), [DAY; 3]);
 }
 
 #[test]
 fn a_peer_that_has_just_come_back_from_a_jump_does_not_confirm_a_wrong_clock() {
     let mut core = node(DAY, &[Some(0), Some(0)]);
-    core.report(reading(5, DAY), peer(0), jumped(5, DAY));
-    core.report(reading(6, DAY), peer(0), trusted(6, 0));
+    report(&mut core, reading(5, DAY), peer(0), jumped(5, DAY));
+    report(&mut core, reading(6, DAY), peer(0), trusted(6, 0));
     assert_eq!(errors(&core, reading(6, DAY)), [DAY, DAY, 0]);
 }
 
 #[test]
 fn a_clock_that_was_set_back_is_reported_as_it_is() {
-    assert_eq!(jumped(5, -DAY), trusted(5, -DAY));
+    assert_eq!(jumped(5, -5000), trusted(5, -5000));
+    assert_eq!(jumped(5, -DAY), ClockReport { distrusted_ms: -DAY, ..trusted(5, -DAY) });
 }
 
 #[test]
 fn messages_that_waited_during_a_pause_do_not_set_the_time_back() {
     let mut core = node(0, &[Some(0)]);
     for sent_ms in [1000, 30_000, 59_000] {
-        core.report(reading(60_000, 0), peer(0), trusted(sent_ms, 0));
+        report(&mut core, reading(60_000, 0), peer(0), trusted(sent_ms, 0));
         assert_eq!(errors(&core, reading(60_000, 0)), [0, 0, 0]);
     }
     let later_ms = 60_000 + PEER_CLOCK_SETBACK_MS;
-    core.report(reading(later_ms, 0), peer(0), trusted(later_ms, -DAY));
+    report(&mut core, reading(later_ms, 0), peer(0), trusted(later_ms, -DAY));
     assert_eq!(errors(&core, reading(later_ms, 0)), [-DAY, 0, -DAY], "a lasting setback is believed");
 }
 
@@ -265,16 +358,15 @@ proptest! {
         let others: Vec<_> = (1..=peers).map(|at| Some(error(at))).collect();
         let [now, ttl_start, deletes_upto] = errors(&node(error(0), &others), reading(9, error(0)));
         prop_assert!(deletes_upto <= now && now <= 0 && ttl_start >= 0);
-        prop_assert!(peers == 1 || (now, ttl_start) == (0, 0));
+        prop_assert!(peers == 1 || (now == 0 && ttl_start <= CLOCK_JUMP_MS_MIN.cast_signed()));
     }
 }
 
 #[test]
-fn a_request_judges_values_by_the_times_of_the_cluster() {
-    let now = reading(0, 0);
-    let time = node(0, &[Some(DAY)]).estimate().at(now).for_values();
-    assert_eq!(time, ExpiryTime { latest: reading(0, DAY).wall, ..ExpiryTime::from(now.wall) });
-    assert_eq!([time.agreed, time.hides_upto], [now.wall; 2]);
+fn one_of_two_clocks_that_is_far_ahead_leaves_only_the_times_between_them_in_doubt() {
+    let time = node(0, &[Some(DAY)]).estimate().at(reading(0, 0));
+    let ends = [START, START + 1, START + 2 * DAY.cast_unsigned()];
+    assert_eq!(ends.map(|ms| time.has_passed(ms)), [Ok(true), Err(TimeUnknown), Ok(false)]);
 }
 
 #[test]
@@ -282,14 +374,15 @@ fn clocks_jump_or_are_ahead_only_by_more_than_right_clocks_differ() {
     for (ms, is_far) in [(CLOCK_JUMP_MS_MIN, false), (CLOCK_JUMP_MS_MIN + 1, true)] {
         let saved = |jump_ms| SavedTime { trusted: WallMs(START), doubted_ms: 0, jump_ms };
         assert_eq!(saved(ms).has_jumped_since(&saved(0)), is_far);
-        assert_eq!(node(0, &[]).estimate().at(reading(0, ms.cast_signed())).jump_ms.is_some(), is_far);
+        assert_eq!(node(0, &[]).estimate().doubt(reading(0, ms.cast_signed())).jump_ms.is_some(), is_far);
         let mut core = node(0, &[None]);
-        core.report(
+        report(
+            &mut core,
             reading(0, 0),
             peer(0),
-            ClockReport { distrusted_ms: ms, ..trusted(0, ms.cast_signed()) },
+            ClockReport { distrusted_ms: ms.cast_signed(), ..trusted(0, ms.cast_signed()) },
         );
-        assert_eq!(core.estimate().at(reading(0, 0)).ttl_start.distrusted_ms > 0, is_far);
+        assert_eq!(core.estimate().at(reading(0, 0)).distrusted_ms > 0, is_far);
     }
 }
 
@@ -298,7 +391,7 @@ fn a_report_that_is_hardly_behind_counts_at_once() {
     let delay_ms = PEER_CLOCK_DELAY_MS_MAX.cast_signed();
     for (behind_ms, ahead_ms) in [(delay_ms, DAY - delay_ms), (delay_ms + 1, DAY)] {
         let mut core = node(0, &[Some(DAY)]);
-        core.report(reading(0, 0), peer(0), trusted(0, DAY - behind_ms));
+        report(&mut core, reading(0, 0), peer(0), trusted(0, DAY - behind_ms));
         assert_eq!(errors(&core, reading(0, 0))[1], ahead_ms);
     }
 }
@@ -308,7 +401,7 @@ fn the_clock_of_a_member_without_a_role_is_kept_until_it_has_been_silent_for_lon
     for (silent_ms, ahead_ms) in [(CLOCK_DISTRUST_MS - 1, DAY), (CLOCK_DISTRUST_MS, 0)] {
         let mut core = node(0, &[]);
         let now = reading(silent_ms, 0);
-        core.report(reading(0, 0), peer(0), trusted(0, DAY));
+        report(&mut core, reading(0, 0), peer(0), trusted(0, DAY));
         core.tick(now);
         core.set_peers([peer(0)]);
         assert_eq!(errors(&core, now)[1], ahead_ms);
@@ -321,7 +414,7 @@ fn the_doubt_after_a_long_stop_ends_when_a_majority_confirms_the_time_or_the_clo
         let mut core = node(DAY, peers);
         core.resume(reading(0, DAY), SavedTime { trusted: WallMs(START), doubted_ms: 0, jump_ms: 0 });
         core.tick(reading(0, DAY));
-        core.estimate().at(reading(0, ahead_ms)).start_gap_ms.is_some()
+        core.estimate().doubt(reading(0, ahead_ms)).start_gap_ms.is_some()
     };
     assert!(doubts(&[Some(DAY), Some(DAY), None], DAY));
     assert!(!doubts(&[Some(DAY); 3], DAY));

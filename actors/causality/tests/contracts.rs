@@ -3,7 +3,7 @@
 use super::{bytes, context, dot, key};
 use crate::{Context, ETag, Expiry, Item, MarkerError, SeenMarker, TokenKey, Value};
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::TtlStart;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{MARKER_BYTES_MAX, TOKEN_WRITERS_MAX};
 
@@ -100,7 +100,7 @@ fn the_hash_that_anti_entropy_compares_never_changes() {
 
 #[test]
 fn the_schedule_keeps_only_the_moment_of_an_expiry() {
-    let expiry = Expiry::after(TtlStart { at: WallMs(500), distrusted_ms: 200 }, 100).unwrap();
+    let expiry = Expiry::after(ClusterTime { distrusted_ms: 200, ..WallMs(500).into() }, 100).unwrap();
     assert_eq!(Some(expiry.scheduled()), Expiry::at_ms(600));
     assert_eq!(item([(1, 5, expiring(700)), (1, 6, expiring(600))]).next_expiry(), Expiry::at_ms(600));
 }

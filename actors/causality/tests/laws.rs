@@ -5,7 +5,7 @@ use crate::{Branch, Context, Dot, Expiry, Item, Sibling, Value};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::TtlStart;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::WriterId;
 use troupe_base::limits::{EXPIRY_UNIX_MS_MAX, TOKEN_WRITERS_MAX};
 
@@ -60,7 +60,7 @@ fn the_bound_of_an_item_holds_for_the_longest_numbers_too() {
     let seen: Vec<_> = writers.rev().map(|writer| (writer, u64::MAX - 4)).collect();
     let context = Context::from_ascending(seen.clone()).unwrap();
     let at = WallMs(EXPIRY_UNIX_MS_MAX - 1);
-    let expiry = Expiry::after(TtlStart { at, distrusted_ms: at.0 }, 1).unwrap();
+    let expiry = Expiry::after(ClusterTime { distrusted_ms: at.0, ..at.into() }, 1).unwrap();
     for &(writer, time) in &seen {
         for later in 1..=4 {
             item.write(

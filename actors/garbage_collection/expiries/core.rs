@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use troupe_base::clock::WallMs;
-use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
+use troupe_base::ids::{ItemKey, ShardIndex, SortKey};
 use troupe_base::limits::{
     EXPIRY_BACKLOG_DIVISOR, EXPIRY_COMMIT_ROWS, EXPIRY_LATE_MS, EXPIRY_OVERTAKING_ROWS_MAX,
     EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS,
 };
 use troupe_causality::Expiry;
-use troupe_store::partition::CountersDelta;
 use troupe_store::schedule::ScheduleKey;
-use troupe_store::totals::ExpiredTotals;
 use troupe_store::{Snapshot, StoreError};
 
 /// The result of one step of an [`ExpiryPass`].
@@ -20,8 +18,6 @@ pub struct DuePage {
     /// The time of the page's first row.
     pub oldest: Expiry,
     pub rows: BTreeMap<ShardIndex, Vec<ScheduleKey>>,
-    /// What their values count in the totals of their buckets.
-    pub totals: ExpiredTotals,
     /// Whether the step reached its limit, so that more rows may be due.
     pub is_full: bool,
 }
@@ -39,13 +35,6 @@ impl DuePage {
         }
         commits
     }
-}
-
-struct DueRow {
-    key: ScheduleKey,
-    delta: CountersDelta,
-    /// `None` if the partition's row is damaged. The shard reports that, and other partitions must not wait for it.
-    partition: Option<Partition>,
 }
 
 /// A pass over the schedule of one store. A row that cannot be handled now is left to the next pass, and holds up no other.
@@ -74,16 +63,18 @@ impl ExpiryPass {
     /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefixes of partition keys that fill it. The
     /// store knows no users, but the partitions of one user have a common prefix.
     pub fn next_overtaking(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
-        let name = |partition: &Partition| [&partition.bucket.0, partition.key.as_str().as_bytes()].concat();
-        self.step(snapshot, |rows| {
-            keep_outliers(rows, |row| row.partition.as_ref().map(name).unwrap_or_default());
-        })
+        // The shard reports a partition's row that is damaged, and other partitions must not wait for it.
+        let name = |key: &ScheduleKey| {
+            let partition = snapshot.partition(key.item.partition).ok()??.partition;
+            Some([&partition.bucket.0, partition.key.as_str().as_bytes()].concat())
+        };
+        self.step(snapshot, |rows| keep_outliers(rows, |key| name(key).unwrap_or_default()))
     }
 
     fn step(
         &mut self,
         snapshot: &impl Snapshot,
-        if_full: impl FnOnce(&mut Vec<DueRow>),
+        if_full: impl FnOnce(&mut Vec<ScheduleKey>),
     ) -> Result<Option<DuePage>, StoreError> {
         let mut rows = Vec::new();
         let mut bytes = 0_u64;
@@ -91,29 +82,19 @@ impl ExpiryPass {
         snapshot.scan_due(self.after.as_ref(), self.upto, &mut |row| {
             let item =
                 SortKey::new(row.sort_key).map(|sort_key| ItemKey { partition: row.partition, sort_key });
-            let key = item.map(|item| ScheduleKey { at: row.at, item });
-            rows.extend(key.map(|key| DueRow { key, delta: row.delta, partition: None }));
+            rows.extend(item.map(|item| ScheduleKey { at: row.at, item }));
             bytes = bytes.saturating_add(row.delta.bytes.unsigned_abs());
             is_full = rows.len() >= EXPIRY_STEP_ROWS || bytes >= EXPIRY_STEP_BYTES;
             if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        let Some(oldest) = rows.first().map(|row| row.key.at) else { return Ok(None) };
-        self.after = rows.last().map(|row| row.key.clone());
-        for same in rows.chunk_by_mut(|a, b| a.key.item.partition == b.key.item.partition) {
-            let Ok(Some(stored)) = snapshot.partition(same[0].key.item.partition) else { continue };
-            same.iter_mut().for_each(|row| row.partition = Some(stored.partition.clone()));
-        }
+        let Some(oldest) = rows.first().map(|row| row.at) else { return Ok(None) };
+        self.after = rows.last().cloned();
         if is_full {
             if_full(&mut rows);
         }
-        let mut page = DuePage { oldest, rows: BTreeMap::new(), totals: ExpiredTotals::new(), is_full };
-        for DueRow { key, delta, partition } in rows {
-            let shard = key.item.partition.shard();
-            if let Some(partition) = partition {
-                let sum = page.totals.entry((partition.bucket, shard)).or_default();
-                *sum = sum.checked_add(delta).unwrap_or(*sum);
-            }
-            page.rows.entry(shard).or_default().push(key);
+        let mut page = DuePage { oldest, rows: BTreeMap::new(), is_full };
+        for row in rows {
+            page.rows.entry(row.item.partition.shard()).or_default().push(row);
         }
         Ok(Some(page))
     }
@@ -151,7 +132,7 @@ mod tests {
         let partition = troupe_base::ids::PartitionHash::of_bytes(b"p");
         let row = ScheduleKey { at, item: ItemKey { partition, sort_key: SortKey::new("s").unwrap() } };
         let rows = BTreeMap::from([(partition.shard(), vec![row; EXPIRY_COMMIT_ROWS + 1])]);
-        let page = DuePage { oldest: at, rows, totals: ExpiredTotals::new(), is_full: false };
+        let page = DuePage { oldest: at, rows, is_full: false };
         let sizes = |now| -> Vec<usize> {
             page.clone().into_commits(WallMs(now)).iter().map(|rows| rows[&partition.shard()].len()).collect()
         };

@@ -14,9 +14,7 @@ use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::NodeId;
 use troupe_base::job;
 use troupe_base::job::Progress;
-use troupe_base::limits::{
-    CLOCK_JUMP_MS_MIN, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS, EXPIRY_RETRY_MS,
-};
+use troupe_base::limits::{CLOCK_JUMP_MS_MIN, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RETRY_MS};
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
 use troupe_store::{Store, StoreError, StoreSnapshot};
@@ -30,6 +28,8 @@ pub struct ExpiryProgress {
     pub failures: u64,
     /// How long the values that are being deleted have been due, in milliseconds; zero if none is due.
     pub lag_ms: u64,
+    /// Whether values are hidden that the clocks do not allow to delete yet.
+    pub is_held_back: bool,
 }
 
 /// Starts the deletion on `arbiter`, which it blocks with store reads. The clocks of the layout's storage nodes count
@@ -53,21 +53,16 @@ pub fn start(
 }
 
 async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
-    let new_counts = || (ExpiryPass::new(WallMs(0)), monotonic_now());
-    let (mut counts, mut counted_since) = new_counts();
     let mut is_failing = false;
     let mut announcer = None;
     job::repeat(async move || {
-        let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
-        // While deletion is held back, expired values pile up. Each pass then continues the count of the one before.
-        let is_held_back = now.0.saturating_sub(upto.0) >= 1000;
+        let ClusterTime { earliest: now, deletes_upto: upto, .. } = shards.time().now();
         let began = monotonic_now();
-        let age = began.saturating_duration_since(counted_since);
-        if !is_held_back || is_failing || age >= Duration::from_millis(EXPIRY_RECOUNT_MS) {
-            shards.store().digests().buckets().unhide_all();
-            (counts, counted_since) = new_counts();
-        }
-        let deleted = pass(&shards, upto, &mut counts, &progress).await;
+        let hidden = || read(&**shards.store(), |snapshot| ExpiryPass::new(now).next_page(snapshot));
+        let is_held_back =
+            now.0.saturating_sub(upto.0) > CLOCK_JUMP_MS_MIN && matches!(hidden(), Ok(Some(_)));
+        progress.lock().is_held_back = is_held_back;
+        let deleted = pass(&shards, upto, &progress).await;
         let failure = deleted.and(announce(&shards, &mut announcer).await).err();
         if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
             log::warn!("expired values stay hidden but are not deleted yet: {error}");
@@ -85,26 +80,14 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
     .await;
 }
 
-/// One pass over the store, whose totals leave out the rows that `counting` has passed. Returns the last error, if
-/// there was any.
-async fn pass(
-    shards: &Shards,
-    upto: WallMs,
-    counting: &mut ExpiryPass,
-    progress: &Progress<ExpiryProgress>,
-) -> Result<(), String> {
+/// One pass over the store. Returns the last error, if there was any.
+async fn pass(shards: &Shards, upto: WallMs, progress: &Progress<ExpiryProgress>) -> Result<(), String> {
     let mut pass = ExpiryPass::new(upto);
     let mut ahead = None;
     let mut outcome = Ok(());
     let store = &**shards.store();
     loop {
-        let latest = shards.time().read().deletes_upto;
-        // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
-        counting.extend_to(shards.time().now().hides_upto.max(upto).max(latest));
-        while let Some(due) = read(store, |snapshot| counting.next_page(snapshot))? {
-            store.digests().buckets().hide(&due.totals);
-            tokio::task::yield_now().await;
-        }
+        let latest = shards.time().now().deletes_upto;
         let Some(page) = read(store, |snapshot| pass.next_page(snapshot))? else { return outcome };
         progress.lock().lag_ms = latest.0.saturating_sub(page.oldest.moment().0);
         let has_backlog = page.is_full;
@@ -132,14 +115,11 @@ struct Announcer {
 /// Wakes the followers of the values whose time to live has begun and ended during a distrusted jump. Such a value is hidden
 /// but not deleted yet, and followers learn only of commits.
 async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<(), String> {
-    let ClusterTime { ttl_start, deletes_upto, .. } = shards.time().read();
-    let jump_ms = ttl_start.distrusted_ms;
+    let ClusterTime { latest, distrusted_ms: jump_ms, deletes_upto, .. } = shards.time().now();
     announcer.take_if(|known| known.jump_ms.abs_diff(jump_ms) > CLOCK_JUMP_MS_MIN);
-    if jump_ms == 0 {
-        return Ok(());
-    }
+    let Some(latest) = latest.ok().filter(|_| jump_ms > 0) else { return Ok(()) };
     // A little later than the value is hidden, because each reading of the jump differs.
-    let ended = WallMs(ttl_start.at.0.saturating_sub(EXPIRY_PASS_INTERVAL_MS));
+    let ended = WallMs(latest.0.saturating_sub(EXPIRY_PASS_INTERVAL_MS));
     let new = || Announcer { jump_ms, since: ended, pass: ExpiryPass::new(ended) };
     let Announcer { since, pass, .. } = announcer.get_or_insert_with(new);
     pass.extend_to(ended);
@@ -167,9 +147,8 @@ async fn delete(
         tokio::task::yield_now().await;
         return Ok(());
     }
-    shards.store().digests().buckets().unhide(&page.totals);
     let mut outcome = Ok(());
-    for commit in page.into_commits(shards.time().read().deletes_upto) {
+    for commit in page.into_commits(shards.time().now().deletes_upto) {
         let began = monotonic_now();
         let batches = commit
             .into_iter()

@@ -1,6 +1,7 @@
 //! Finds the tombstones that may be collected, a page at a time.
 
 use std::ops::ControlFlow;
+use std::time::Instant;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::{ANTI_ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
 use troupe_shard::StoredShards;
@@ -12,6 +13,8 @@ use troupe_store::{Position, Snapshot, StoreError};
 /// The result of one step of a [`Sweep`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SweepPage {
+    /// The newest position of any tombstone.
+    pub newest: Position,
     /// Rows to remove now.
     pub rows: Vec<(Partition, SortKey)>,
     /// The newest position among the tombstones that the next pass may collect; zero if there are none.
@@ -20,6 +23,31 @@ pub struct SweepPage {
     pub kept: u64,
     /// Whether the sweep has finished.
     pub is_last: bool,
+}
+
+/// Tells which of a shard's tombstones are old without trusting their positions, which stay ahead after a wrong clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TombstoneAges {
+    old_upto: Position,
+    /// A position that the shard has reached, and the monotonic time at which it is old.
+    aging: Option<(Position, Instant)>,
+}
+
+impl TombstoneAges {
+    /// A sweep has found tombstones up to `newest`, so these are old at `old_at`.
+    pub fn note(&mut self, newest: Position, old_at: Instant) {
+        if newest > self.old_upto {
+            self.aging.get_or_insert((newest, old_at));
+        }
+    }
+
+    /// The position up to which tombstones are old at `now`.
+    pub fn old_upto(&mut self, now: Instant) -> Position {
+        if let Some((position, _)) = self.aging.take_if(|(_, old_at)| *old_at <= now) {
+            self.old_upto = position;
+        }
+        self.old_upto
+    }
 }
 
 /// A pass over one shard.
@@ -68,6 +96,7 @@ impl Sweep {
                 if let (Ok(stored), Ok(sort_key)) = (scanned, SortKey::new(name))
                     && stored.item.is_tombstone()
                 {
+                    page.newest = page.newest.max(stored.changed);
                     match may_collect(&stored.item, stored.changed, self.upto, &view.clock) {
                         true if stored.changed <= self.collectable_upto => {
                             page.rows.push((partition.clone(), sort_key));

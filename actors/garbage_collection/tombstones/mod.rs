@@ -5,11 +5,11 @@
 
 mod core;
 
-pub use self::core::{Sweep, SweepPage};
+pub use self::core::{Sweep, SweepPage, TombstoneAges};
 
 use actix::ArbiterHandle;
 use std::time::Duration;
-use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::job;
 use troupe_base::job::Progress;
@@ -47,12 +47,13 @@ pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> Progress<Collect
     let reported = progress.clone();
     let [shortest, longest] = TOMBSTONE_PASS_INTERVAL_MS.map(Duration::from_millis);
     let interval = (parts.delay / TOMBSTONE_PASSES_PER_DELAY).clamp(shortest, longest);
-    arbiter.spawn(job::every(interval, async move || pass(&parts, &reported).await));
+    let mut ages: Vec<_> = ShardIndex::all().map(|_| TombstoneAges::default()).collect();
+    arbiter.spawn(job::every(interval, async move || pass(&parts, &mut ages, &reported).await));
     progress
 }
 
 /// One pass over all shards that this node holds.
-async fn pass(parts: &CollectorParts, reported: &Progress<CollectionProgress>) {
+async fn pass(parts: &CollectorParts, ages: &mut [TombstoneAges], reported: &Progress<CollectionProgress>) {
     let before = reported.get();
     let mut progress = CollectionProgress { kept: 0, passes: before.passes + 1, ..before };
     for shard in ShardIndex::all() {
@@ -64,7 +65,9 @@ async fn pass(parts: &CollectorParts, reported: &Progress<CollectionProgress>) {
         }
         let is_sole_replica = layout.is_sole_holder(parts.node, shard);
         drop(layout);
-        if let Err(error) = sweep(parts, shard, is_sole_replica, &mut progress).await {
+        if let Err(error) =
+            sweep(parts, shard, is_sole_replica, &mut ages[shard.index()], &mut progress).await
+        {
             log::warn!("shard {shard}: cannot collect its tombstones in this pass: {error}");
         }
     }
@@ -76,18 +79,20 @@ async fn sweep(
     parts: &CollectorParts,
     shard: ShardIndex,
     is_sole_replica: bool,
+    ages: &mut TombstoneAges,
     progress: &mut CollectionProgress,
 ) -> Result<(), String> {
     let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
-    // Positions follow this node's clock. If that has run ahead of the cluster's, they are younger than they seem.
-    let now = wall_now().min(parts.shards.time().corrected());
-    let upto = Position(now.0.saturating_sub(delay_ms));
+    let by_time = Position(parts.shards.time().now().deletes_upto.0.saturating_sub(delay_ms));
+    let upto = by_time.max(ages.old_upto(monotonic_now()));
+    let mut newest = Position(0);
     let mut next = Position(0);
     let mut sweep = Sweep::new(&parts.shards, shard, upto).map_err(|error| error.to_string())?;
     loop {
         let began = monotonic_now();
         let page = sweep.next_page(&parts.shards).map_err(|error| error.to_string())?;
         progress.kept += page.kept;
+        newest = newest.max(page.newest);
         next = next.max(page.next);
         if !page.rows.is_empty() {
             let rows = page.rows.len() as u64;
@@ -99,6 +104,9 @@ async fn sweep(
             break;
         }
         job::rest(began, TOMBSTONE_PAUSE_FACTOR).await;
+    }
+    if let Some(old_at) = monotonic_now().checked_add(parts.delay) {
+        ages.note(newest, old_at);
     }
     if next > Position(0) || is_sole_replica {
         // An error only means that the shard has stopped.

@@ -68,7 +68,7 @@ impl WatchedPartition {
             let watched = Watched::Range(self.partition.hash, KeyRange::all());
             self.subscribed = Some(ReadSetSubscription::new(router, layout_changes.clone(), &watched).await?);
         }
-        let began = router.shards().time().now().hides_upto;
+        let began = router.shards().time().now().earliest;
         let mut changes = RangeChanges::new(router, &self.partition, KeyRange::all(), seen).await?;
         changes.read_ahead(bytes_max).await;
         self.reading =

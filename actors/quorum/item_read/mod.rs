@@ -40,21 +40,24 @@ pub async fn read<T>(
         local_replica::fetch_item(router.shards(), key).done().await?;
         let snapshot = router.shards().store().snapshot()?;
         let mut item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
-        hide_expired(router, &mut item);
+        hide_expired(router, &mut item)?;
         return Ok((render(&item), Sources::default()));
     }
     // Boxed, so that a waiting poll does not carry the memory for it.
     let (mut item, sources) =
         Box::pin(read_quorum(router, &layout, partition, key, bytes_max, repair_time)).await?;
-    hide_expired(router, &mut item);
+    hide_expired(router, &mut item)?;
     Ok((render(&item), sources))
 }
 
 /// Reads no clock for an item without an expiring value.
-fn hide_expired(router: &Router, item: &mut Item<'_>) {
+fn hide_expired(router: &Router, item: &mut Item<'_>) -> Result<(), ReadError> {
     if item.next_expiry().is_some() {
-        item.expire(router.shards().time().now());
+        let now = router.shards().time().now();
+        item.expire(now);
+        item.next_expiry().map(|_| now.latest).transpose()?;
     }
+    Ok(())
 }
 
 async fn read_quorum(

@@ -3,7 +3,7 @@
 
 use super::{PageBudget, ResultLimit, Selection, weight};
 use std::borrow::Cow;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::Item;
 use troupe_shard::Unseen;
@@ -100,7 +100,7 @@ pub struct ItemsReader {
     items_wanted: usize,
     emitted: u64,
     /// Values that are due at this time are read as tombstones.
-    now: ExpiryTime,
+    now: ClusterTime,
 }
 
 impl ItemsReader {
@@ -115,12 +115,12 @@ impl ItemsReader {
             limit: ResultLimit(limit),
             items_wanted,
             emitted: 0,
-            now: ExpiryTime::default(),
+            now: ClusterTime::default(),
         }
     }
 
     /// From the next page on, values that are due at `now` are read as tombstones.
-    pub fn set_time(&mut self, now: ExpiryTime) {
+    pub fn set_time(&mut self, now: ClusterTime) {
         self.now = now;
     }
 

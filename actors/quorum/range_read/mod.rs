@@ -43,6 +43,27 @@ pub async fn read(
     budget: &mut PageBudget,
     emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
 ) -> Result<Vec<ReadProgress>, ReadError> {
+    let unknown = router.shards().time().now().latest.err();
+    let mut refusal = None;
+    let emit = &mut |at, key: &str, item: &Item<'_>| {
+        refusal = refusal.or(unknown.filter(|_| item.next_expiry().is_some()));
+        if refusal.is_none() {
+            emit(at, key, item);
+        }
+    };
+    let results = read_pages(router, partition, readers, limits, repair_time, budget, emit).await;
+    refusal.map_or(results, |unknown| Err(unknown.into()))
+}
+
+async fn read_pages(
+    router: &Router,
+    partition: &Partition,
+    readers: &mut [ItemsReader],
+    limits: PageLimits,
+    repair_time: RepairTime,
+    budget: &mut PageBudget,
+    emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
+) -> Result<Vec<ReadProgress>, ReadError> {
     let layout = router.layout();
     if router.is_sole(&layout, partition.shard()) {
         local_replica::fetch_items(router.shards(), partition.hash, readers, budget).done().await?;
@@ -142,6 +163,7 @@ async fn read_once(
     let (merged, _) =
         Box::pin(quorum_pages(router, &layout, partition, request, repair_time, 0)).await.ok()?;
     let now = router.shards().time().now();
+    now.latest.ok()?;
     let steps = readers.iter_mut().zip(merged.pages).enumerate().map(|(at, (reader, merged))| {
         reader.set_time(now);
         reader.step(merged.page, budget, &mut |key, item| emit(at, key, item))

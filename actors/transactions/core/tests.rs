@@ -3,7 +3,7 @@
 use super::*;
 use std::sync::OnceLock;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::LINEAGE_LEADERS_MAX;
 use troupe_base::mutation::turn_on;
@@ -160,7 +160,7 @@ impl Leader {
     }
 
     fn step(&mut self, event: Event) -> String {
-        let now = LeaderTime { wall: WallMs(1000), cluster: ExpiryTime::default(), jobs: WallMs(1000) };
+        let now = LeaderTime { wall: WallMs(1000), cluster: ClusterTime::default(), jobs: WallMs(1000) };
         let effects = self.decision.step(now, event);
         self.describe(effects)
     }

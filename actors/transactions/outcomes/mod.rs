@@ -237,7 +237,7 @@ impl Pools {
 /// Purges for as long as the node runs. It blocks its thread with store reads.
 pub async fn keep_purging(shards: Shards) {
     job::every(Duration::from_secs(OUTCOME_PURGE_INTERVAL_S), async move || {
-        let upto_ms = shards.time().read().deletes_upto.0.saturating_sub(OUTCOME_KEPT_MS);
+        let upto_ms = shards.time().now().deletes_upto.0.saturating_sub(OUTCOME_KEPT_MS);
         for shard in ShardIndex::all() {
             if let Err(error) = purge(&shards, shard, upto_ms).await {
                 log::warn!("shard {shard}: cannot purge old outcomes in this pass: {}", error.with_source());

@@ -10,7 +10,7 @@ use actix_web::http::header::{COOKIE, HOST, HeaderValue, ORIGIN};
 use actix_web::http::uri::Authority;
 use actix_web::{HttpRequest, web};
 use std::sync::Arc;
-use troupe_base::clock::monotonic_now;
+use troupe_base::clock::lease_now;
 use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::NodeId;
 
@@ -65,7 +65,7 @@ impl Sessions {
         let login = match form.get("code") {
             Some(code) => {
                 let login =
-                    admin.console.as_ref().and_then(|entrance| entrance.links.take(code, monotonic_now()));
+                    admin.console.as_ref().and_then(|entrance| entrance.links.take(code, lease_now()));
                 login.ok_or(
                     "this link was used before, has expired, or is for another node: \
                      run `troupe console` again",
@@ -87,7 +87,7 @@ impl Sessions {
         audit::finish(&line, None);
         self.end(request);
         let session = Session { form_token: random_secret(), notice: None };
-        let secret = self.tickets.issue(login, session, monotonic_now());
+        let secret = self.tickets.issue(login, session, lease_now());
         Ok(self.cookie(request, &secret, SESSION_LIFETIME.as_secs()))
     }
 
@@ -99,7 +99,7 @@ impl Sessions {
 
     fn end(&self, request: &HttpRequest) {
         for secret in self.secrets(request) {
-            self.tickets.take(secret, monotonic_now());
+            self.tickets.take(secret, lease_now());
         }
     }
 
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn a_session_ends_after_twelve_hours_although_it_is_in_use() {
         let sessions = Sessions::new(NodeId([0; 32]), false).tickets;
-        let signed_in = monotonic_now();
+        let signed_in = lease_now();
         let secret =
             sessions.issue(Login::Operator, Session { form_token: String::new(), notice: None }, signed_in);
         let is_valid =

@@ -10,7 +10,7 @@ use actix_web::http::{Method, StatusCode};
 use std::cell::OnceCell;
 use subtle::ConstantTimeEq;
 use troupe_audit::AuditLine;
-use troupe_base::clock::monotonic_now;
+use troupe_base::clock::lease_now;
 use troupe_base::ids::{Partition, PartitionKey};
 use troupe_gateway::metrics::top::partition_digest;
 
@@ -57,12 +57,12 @@ impl<'r> Visit<'r> {
             console
                 .sessions
                 .tickets
-                .with(secret, monotonic_now(), |login, session| (secret, login, session.form_token.clone()))
+                .with(secret, lease_now(), |login, session| (secret, login, session.form_token.clone()))
         });
         let Some((secret, login, form_token)) = found else { return Ok(None) };
         let api = InProcessClient::new(&console.admin, login, request)?;
         let Ok(token) = api.get::<GetAdminTokenInfoResponse>("GetCurrentAdminTokenInfo", &[]).await else {
-            console.sessions.tickets.take(secret, monotonic_now());
+            console.sessions.tickets.take(secret, lease_now());
             return Ok(None);
         };
         let login_name = if login == Login::Operator { "Operator".to_owned() } else { token.name };
@@ -132,7 +132,7 @@ impl<'r> Visit<'r> {
         self.console
             .sessions
             .tickets
-            .with(self.secret, monotonic_now(), |_, session| session.notice = Some(notice));
+            .with(self.secret, lease_now(), |_, session| session.notice = Some(notice));
     }
 
     /// Removes the notice from the session, unless this response will not be displayed as a page.
@@ -140,9 +140,6 @@ impl<'r> Visit<'r> {
         if self.request.method() != Method::GET || self.request.headers().contains_key(SCRIPT_HEADER) {
             return None;
         }
-        self.console
-            .sessions
-            .tickets
-            .with(self.secret, monotonic_now(), |_, session| session.notice.take())?
+        self.console.sessions.tickets.with(self.secret, lease_now(), |_, session| session.notice.take())?
     }
 }

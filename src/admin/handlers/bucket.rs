@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use troupe_audit::Initiator;
+use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::BucketId;
 use troupe_base::job;
 use troupe_control::{Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp};
@@ -166,6 +167,8 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
 /// A write that commits after the bucket was closed is not acknowledged.
 async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
+    // The day in which it can be undeleted begins now.
+    cluster_time().latest?;
     // Close the bucket first, so that no write lands between the emptiness check and the deletion. If this call stops
     // here, another node finishes the deletion.
     call.change(admin, Command::CloseBucket { id }).await?;

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use tokio::time::timeout;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_control::{
     AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions, Revocation,
@@ -175,8 +176,9 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
         |_| AdminError::Field { field: "prefix", expected: "the prefix of a policy, and not empty" };
     let prefix = asked.prefix.as_deref().map(PartitionKey::new).transpose().map_err(invalid)?;
     let key = search::key_id(&asked.access_key_id)?;
+    let now = cluster_time().current()?;
     let revocation =
-        bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?.revocation(key, prefix, call.now.0);
+        bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?.revocation(key, prefix, now.0);
     call.change(admin, Command::Revoke { key, revocations: vec![revocation] }).await?;
     json(&())
 }

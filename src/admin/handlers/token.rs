@@ -12,7 +12,7 @@ use crate::{Admin, search};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
-use troupe_base::clock::{WallMs, monotonic_now};
+use troupe_base::clock::{WallMs, lease_now};
 use troupe_control::{AdminToken, AdminTokenId, Command, FreeText};
 
 const NAME_DEFAULT: &str = "Unnamed token";
@@ -190,7 +190,7 @@ pub(super) fn console_endpoints() -> Vec<Endpoint> {
 async fn create_link(admin: &Admin, call: &AdminCall) -> AdminResult {
     let console = admin.console.as_ref().ok_or(AdminError::NoConsole)?;
     let login = call.caller.login().ok_or(AdminError::TokenRefused)?;
-    let code = console.links.issue(login, (), monotonic_now());
+    let code = console.links.issue(login, (), lease_now());
     json(&CreateConsoleLinkResponse {
         origin: console.origin.clone(),
         path: format!("/console/login?code={code}"),

@@ -67,23 +67,23 @@ impl BackupService {
 
     /// The latest time that a majority of the cluster's clocks have reached.
     pub(crate) fn now(&self) -> BackupTime {
-        BackupTime(self.replicas.time().now().hides_upto.0)
+        BackupTime(self.replicas.time().now().earliest.0)
     }
 
     async fn answer(&self, request: &Request) -> Result<Vec<u8>, BackupError> {
         let BackupService { replicas, control, .. } = self;
         let (cluster, nodes) = self.membership()?;
+        let latest =
+            || replicas.time().now().latest.map_err(|unknown| BackupError::Unavailable(unknown.to_string()));
         Ok(match request {
             Request::Describe { with_secrets } => {
+                latest()?;
                 let earliest = self.now().0;
                 let now_ms = wall_now().0.clamp(earliest.saturating_sub(OWN_CLOCK_MS_MAX), earliest);
                 let catalog = Catalog::of(&control.snapshot(), *with_secrets);
                 encode(&Description { cluster, now_ms, catalog })
             }
-            Request::Now => {
-                let latest = replicas.time().now().latest.0;
-                encode(&wall_now().0.clamp(latest, latest.saturating_add(OWN_CLOCK_MS_MAX)))
-            }
+            Request::Now => encode(&latest()?.0),
             Request::Count(buckets) => {
                 let totals = replicas.bucket_totals(buckets).await.held;
                 encode(&totals.values().map(|total| total.counters.entries).sum::<u64>())

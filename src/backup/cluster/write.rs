@@ -8,7 +8,7 @@ use crate::record::{Record, RecordValue};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{BucketId, Partition};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::{Expiry, Item, Value};
@@ -114,7 +114,7 @@ pub(super) fn values_of(item: &Item<'_>) -> Vec<Option<RecordValue>> {
 struct PartitionPlan<'p> {
     partition: &'p Partition,
     mode: RestoreMode,
-    now: ExpiryTime,
+    now: ClusterTime,
     counts: RestoreCounts,
     changed: Vec<ChangedItem>,
     writes: Vec<ItemWrite>,

@@ -14,6 +14,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::BTreeMap;
 use std::time::Instant;
 use tokio::time::{sleep, timeout};
+use troupe_base::clock::lease_now;
 
 /// Keeps keys, buckets, aliases and grants as Garage has them. Any number of followers may run at once.
 pub struct GarageFollower<'a> {
@@ -73,6 +74,7 @@ impl<'a> GarageFollower<'a> {
 
     async fn round(&mut self) -> Result<Vec<String>, GarageError> {
         let began = Instant::now();
+        let too_old = lease_now() + STATE_AGE_MAX;
         let baseline: Baseline = Request::Baseline.send(self.troupe).await?;
         let (mut state, mut problems) = self.read_lists(&baseline).await;
         let has_lists = problems.is_empty();
@@ -94,7 +96,7 @@ impl<'a> GarageFollower<'a> {
                 Err(error) => problems.extend(has_lists.then(|| format!("{subject:?}: {error}"))),
             }
         }
-        if began.elapsed() > STATE_AGE_MAX {
+        if lease_now() > too_old {
             return Err(GarageError::Overtaken);
         }
         let report: Option<SyncReport> = Request::Apply(state).send(self.troupe).await?;

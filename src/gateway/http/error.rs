@@ -16,7 +16,7 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use troupe_base::blocking::BlockingError;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::cluster_time::{TimeUnknown, cluster_now};
 use troupe_base::ids::KeyError;
 use troupe_base::limits::{OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
 use troupe_base::request_context::current_correlation_id;
@@ -352,6 +352,7 @@ impl ApiError {
     fn is_safe_to_repeat(&self) -> bool {
         use ApiError as E;
         let is_not_applied = matches!(self, E::Write(error) if error.is_certainly_not_stored())
+            || matches!(self, E::Element { cause, .. } if cause.is_safe_to_repeat())
             || matches!(
                 self,
                 E::Read(_)
@@ -427,10 +428,17 @@ impl ApiError {
     }
 }
 
+impl From<TimeUnknown> for ApiError {
+    fn from(unknown: TimeUnknown) -> ApiError {
+        ApiError::Read(unknown.into())
+    }
+}
+
 fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
     match error {
         ReadError::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
         ReadError::Unavailable
+        | ReadError::Time(_)
         | ReadError::TooLarge(_)
         | ReadError::Poll(PollError::TooMany | PollError::Stopping) => {
             (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
@@ -443,7 +451,9 @@ fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
 fn read_message(error: &ReadError) -> String {
     match error {
         ReadError::Store(_) => "the node cannot read its store".to_owned(),
-        ReadError::Unavailable | ReadError::TooLarge(_) | ReadError::Poll(_) => error.to_string(),
+        ReadError::Unavailable | ReadError::Time(_) | ReadError::TooLarge(_) | ReadError::Poll(_) => {
+            error.to_string()
+        }
     }
 }
 

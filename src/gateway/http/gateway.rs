@@ -26,7 +26,7 @@ use super::response_budget::hold;
 use super::route::{Target, route};
 use super::sigv4::{
     self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, Unproven,
-    VerifierConfig, authenticate, diagnose,
+    VerifierConfig, authenticate, claimed_date_s, diagnose,
 };
 use super::throttle::{self, MeteredBody};
 use super::{cors, preconditions, words};
@@ -51,7 +51,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use troupe_base::account::processor::in_turns;
 use troupe_base::clock::{monotonic_now, wall_now};
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
 use troupe_base::limits::{CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
@@ -368,8 +368,15 @@ impl Gateway {
         head: &RequestHead<'_, HeaderMap>,
         control: &ControlSnapshot,
     ) -> Result<Authentication<'_, KeyId>, ApiError> {
-        let now = cluster_now();
-        let now_s = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
+        let time = cluster_time();
+        let now = time.estimate;
+        let mut now_s = (now.0 / 1000).cast_signed();
+        if time.latest.is_err() {
+            // Any later date may be right, and a client on this machine shares its wrong clock.
+            let window_s = self.verifier.clock_window.as_secs();
+            let is_own = |date_s: i64| date_s.abs_diff((wall_now().0 / 1000).cast_signed()) <= window_s;
+            now_s = claimed_date_s(head).filter(|date_s| *date_s > now_s || is_own(*date_s)).unwrap_or(now_s);
+        }
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
         match authenticate(head, now_s, &self.verifier, find_key) {
             Ok(Authentication::Proven(Authenticated { key, session_token, url_expires_s, payload })) => {

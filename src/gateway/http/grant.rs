@@ -27,7 +27,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas};
 use troupe_replication::quota::{CallerQuotas, QuotaScope};
@@ -121,7 +121,12 @@ impl Requester {
         if key.expires_ms.is_none() && self.url_expires_s.is_none() && self.policy.is_none() {
             return Ok(key);
         }
-        let now = cluster_now();
+        let time = cluster_time();
+        let ends_s = self.policy.iter().map(|policy| policy.expires).chain(self.url_expires_s);
+        if let Some(end_ms) = ends_s.map(|end_s| end_s.saturating_mul(1000)).chain(key.expires_ms).min() {
+            time.has_passed(end_ms)?;
+        }
+        let now = time.estimate;
         if key.is_expired(now.0) {
             return Err(SigV4Error::AccessDenied.into());
         }

@@ -1,6 +1,6 @@
 //! Clock jumps, new addresses and resource limits.
 
-use super::processes::start_or_report;
+use super::processes::{restart_all, start_or_report};
 use crate::arena::Arena;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -22,6 +22,18 @@ pub(super) fn jump(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(),
 
 pub(super) fn jump_back(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     arena.set_clock(at, 0);
+    Ok(())
+}
+
+/// All machines start a month behind, as those without a battery do after a power cut.
+pub(super) fn boot_without_clocks(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+    // Running nodes would see a jump, but they keep the time that they trust either way.
+    (0..arena.members.len()).for_each(|node| arena.set_clock(node, -30 * 86_400));
+    restart_all(arena, at, rng)
+}
+
+pub(super) fn set_all_clocks(arena: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
+    (0..arena.members.len()).for_each(|node| arena.set_clock(node, 0));
     Ok(())
 }
 

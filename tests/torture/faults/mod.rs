@@ -57,6 +57,8 @@ pub(crate) const ALL: &[Fault] = &[
     fault("reorder", Kind::Link, links::reorder, links::reconnect),
     fault("new-address", Kind::Node, machines::renumber, machines::publish_address),
     fault("clock", Kind::Operator, machines::jump, machines::jump_back),
+    fault("no-clock", Kind::Node, machines::boot_without_clocks, machines::set_all_clocks),
+    fault("suspend", Kind::Node, operators::suspend, machines::set_all_clocks),
     fault("full-disk", Kind::Node, disks::fill, disks::empty),
     fault("slow-disk", Kind::Operator, disks::slow_down, disks::speed_up),
     fault("power-cut", Kind::Node, power::cut, processes::start),
@@ -77,6 +79,10 @@ pub(crate) const ALL: &[Fault] = &[
     fault("intruder", Kind::Operator, hostile::intrude, nothing),
     fault("http2-flood", Kind::Operator, hostile::flood, nothing),
 ];
+
+pub(crate) fn needs_fake_clocks(name: &str) -> bool {
+    matches!(name, "clock" | "no-clock" | "suspend")
+}
 
 pub(crate) fn needs_volatile_disks(name: &str) -> bool {
     matches!(name, "power-cut" | "power-cut-all" | "stalled-disk" | "failed-write")

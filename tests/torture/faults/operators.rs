@@ -1,10 +1,11 @@
 //! Operators who change the layout, also two at once, and who revoke a key's permissions.
 
+use super::{machines, processes};
 use crate::arena::{Arena, K2V_PORT};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::{Duration, Instant};
-use troupe_harness::{BUCKET, Client, Connection, Request};
+use troupe_harness::{BUCKET, Client, Connection, Credentials, Request};
 
 /// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);
@@ -195,23 +196,7 @@ pub(super) fn apply_at_once(arena: &mut Arena, at: usize, rng: &mut StdRng) -> R
 
 /// A key that may write, and then may not: within moments no node that is linked with the others takes its writes.
 pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    let admin = arena.admin(operator(arena, at));
-    let problem = |error: std::io::Error| error.to_string();
-    let request = Request::new("POST", "/v2/CreateKey", "").with("content-type", "application/json");
-    let made = admin.try_call(request.with_body(r#"{ "name": "to be revoked" }"#)).map_err(problem)?;
-    if made.status != 200 {
-        return Err(made.to_string());
-    }
-    let made = made.json();
-    let text = |field: &str| made[field].as_str().unwrap_or_default().to_owned();
-    let mut key = arena.credentials.clone();
-    key.key_id = text("accessKeyId");
-    key.secret = text("secretAccessKey");
-    let bucket = arena.command(
-        operator(arena, at),
-        &["bucket", "allow", BUCKET, "--read", "--write", "--key", &key.key_id],
-    );
-    bucket?;
+    let key = new_key(arena, at)?;
     let permitted = Instant::now();
     // A node without a role receives no keys.
     let insiders = arena.replicas();
@@ -219,13 +204,7 @@ pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(),
         |node: usize| insiders.iter().all(|&other| other == node || arena.network.are_linked(node, other));
     let works = |node: usize| arena.is_running(node) && arena.members[node].hindrances == 0;
     let nodes: Vec<usize> = insiders.iter().copied().filter(|&node| works(node) && is_linked(node)).collect();
-    let status = |node: usize| {
-        let addr = std::net::SocketAddr::new(arena.members[node].addr, K2V_PORT);
-        let put = Client::new(addr, key.clone(), BUCKET).put_request("revoked", &node.to_string(), None, "x");
-        let mut connection = Connection::open(addr)?;
-        connection.set_timeout(SPREAD * 5)?;
-        connection.call(&key.sign(put)).map(|answer| answer.status)
-    };
+    let status = |node: usize| write_status(arena, node, &key);
     while !nodes.iter().all(|&node| status(node).is_ok_and(|status| status == 204)) {
         if permitted.elapsed() > SPREAD * 5 {
             return Err("the new key is not taken everywhere".to_owned());
@@ -242,4 +221,48 @@ pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(),
         }
     }
     Ok(())
+}
+
+/// A node sleeps for ten minutes, in which a key is deleted. Its monotonic clock counts only the seconds that it hangs, and all
+/// wall clocks count the rest.
+pub(super) fn suspend(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+    let key = new_key(arena, at)?;
+    machines::set_all_clocks(arena, at, rng)?;
+    std::thread::sleep(SPREAD);
+    processes::hang(arena, at, rng)?;
+    let deleted = arena.command(operator(arena, at), &["key", "delete", "--yes", &key.key_id]);
+    (0..arena.members.len()).for_each(|node| arena.set_clock(node, 600));
+    processes::go_on(arena, at, rng)?;
+    if deleted.is_ok() && matches!(write_status(arena, at, &key), Ok(204)) {
+        arena.findings.add(format!("node {at} takes writes of a key that was deleted while it slept"));
+    }
+    Ok(())
+}
+
+fn new_key(arena: &Arena, at: usize) -> Result<Credentials, String> {
+    let admin = arena.admin(operator(arena, at));
+    let problem = |error: std::io::Error| error.to_string();
+    let request = Request::new("POST", "/v2/CreateKey", "").with("content-type", "application/json");
+    let made = admin.try_call(request.with_body(r#"{ "name": "to be revoked" }"#)).map_err(problem)?;
+    if made.status != 200 {
+        return Err(made.to_string());
+    }
+    let made = made.json();
+    let text = |field: &str| made[field].as_str().unwrap_or_default().to_owned();
+    let mut key = arena.credentials.clone();
+    key.key_id = text("accessKeyId");
+    key.secret = text("secretAccessKey");
+    arena.command(
+        operator(arena, at),
+        &["bucket", "allow", BUCKET, "--read", "--write", "--key", &key.key_id],
+    )?;
+    Ok(key)
+}
+
+fn write_status(arena: &Arena, node: usize, key: &Credentials) -> std::io::Result<u16> {
+    let addr = std::net::SocketAddr::new(arena.members[node].addr, K2V_PORT);
+    let put = Client::new(addr, key.clone(), BUCKET).put_request("revoked", &node.to_string(), None, "x");
+    let mut connection = Connection::open(addr)?;
+    connection.set_timeout(SPREAD * 5)?;
+    connection.call(&key.sign(put)).map(|answer| answer.status)
 }

@@ -15,7 +15,7 @@ mod verdict;
 use crate::arena::Arena;
 use crate::checker;
 use crate::driver::{self, Options, Pace};
-use crate::faults::ALL;
+use crate::faults::{ALL, needs_fake_clocks};
 use crate::hostile_user::HostileUser;
 use racer::{Racer, RacerSetup};
 use record::{RECORDS_MARK, Record};
@@ -69,7 +69,8 @@ pub(crate) fn run() {
 /// Clocks jump only for every third seed, because the ends of sessions and leases cannot be judged then.
 fn mixture(seed: u64) -> Vec<String> {
     let names = ALL.iter().filter(|fault| !fault.is_on_request).map(|fault| fault.name);
-    let names = names.filter(|name| !LEFT_OUT.contains(name) && (*name != "clock" || seed.is_multiple_of(3)));
+    let names =
+        names.filter(|name| !LEFT_OUT.contains(name) && (!needs_fake_clocks(name) || seed.is_multiple_of(3)));
     names.chain(FREQUENT_FAULTS.repeat(2)).map(str::to_owned).collect()
 }
 

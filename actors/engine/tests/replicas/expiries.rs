@@ -1,13 +1,17 @@
-//! Users' backlogs of expired values, beside the values of others.
+//! Users' backlogs of expired values, and what else depends on the time.
 
 use actix::System;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+use troupe_base::clock::{WallMs, simulate_clocks, wall_now};
+use troupe_base::cluster_time::SavedTime;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::limits::{EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX, EXPIRY_STEP_ROWS};
 use troupe_causality::{Context, Expiry, Value};
 use troupe_shard::ItemWrite;
 use troupe_store::Snapshot;
-use troupe_test_engines::{Cluster, partition, until};
+use troupe_test_engines::{BUCKET, Cluster, partition, until, with_cluster, with_paused_time};
 
 /// A value that expired `at_ms` after 1970.
 fn expired(partition: &Partition, at_ms: usize) -> ItemWrite {
@@ -72,5 +76,34 @@ fn a_long_index_omits_few_and_many_values_that_await_their_deletion() {
                 "a long backlog is left to another thread"
             );
         }
+    });
+}
+
+#[test]
+fn an_expired_value_leaves_the_quota_only_when_it_may_leave_the_disk() {
+    with_paused_time(async {
+        let cluster = Cluster::start_with_anti_entropy(1, 1, |network, id| network.node(id)).await;
+        let shards = &cluster.nodes[0].shards;
+        shards.time().resume(SavedTime { trusted: WallMs(1), doubted_ms: 0, jump_ms: 0 });
+        write(&cluster, vec![expired(&partition("pk"), 900_000)]).await;
+        sleep(Duration::from_secs(3)).await;
+        let counted = || shards.store().digests().buckets().of(BUCKET).counters.entries;
+        assert_eq!((counted(), cluster.index(0).await.unwrap().len()), (1, 0));
+        shards.time().trust();
+        until(|| counted() == 0).await;
+    });
+}
+
+#[test]
+fn a_node_that_wakes_from_a_suspension_serves_only_after_it_has_compared_its_keys() {
+    with_cluster(async |cluster| {
+        let control = &cluster.nodes[0].control;
+        cluster.sever(0);
+        sleep(Duration::from_secs(1)).await;
+        assert!(control.serves());
+        simulate_clocks(WallMs(wall_now().0 + 600_000));
+        assert!(!control.serves());
+        cluster.reconnect(0);
+        until(|| control.serves()).await;
     });
 }

@@ -7,7 +7,7 @@ use serde::de::{Error, IntoDeserializer, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::ops::RangeInclusive;
-use troupe_base::cluster_time::TtlStart;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_causality::{Expiry, Item, Value};
 
 /// The expiries of an item's values.
@@ -17,15 +17,19 @@ const TTL_RULE: &str =
     "must be a number of seconds above 0, such as 60 or 0.25, that ends before the year 10000";
 const EXPIRES_RULE: &str = "must be a number of seconds since 1970 (not milliseconds), before the year 10000";
 
-/// The expiry that `ttl` or `expires` asks for. `ttl_start` is called only for a `ttl`.
+/// The expiry that `ttl` or `expires` asks for. `now` is called only for a `ttl`.
 pub fn requested_expiry(
     ttl: Option<Seconds>,
     expires: Option<Seconds>,
-    ttl_start: impl FnOnce() -> TtlStart,
+    now: impl FnOnce() -> ClusterTime,
 ) -> Result<Option<Expiry>, ApiError> {
     let (expiry, name, rule) = match (ttl.map(Seconds::ms), expires.map(Seconds::ms)) {
         (None, None) => return Ok(None),
-        (Some(ttl), None) => (Expiry::after(ttl_start(), ttl).filter(|_| ttl > 0), "ttl", TTL_RULE),
+        (Some(ttl), None) => {
+            let now = now();
+            now.latest?;
+            (Expiry::after(now, ttl).filter(|_| ttl > 0), "ttl", TTL_RULE)
+        }
         (None, Some(expires)) => (Expiry::at_ms(expires), "expires", EXPIRES_RULE),
         (Some(_), Some(_)) => (None, "ttl", "cannot be combined with 'expires': send one of them"),
     };
@@ -35,13 +39,13 @@ pub fn requested_expiry(
 /// [`requested_expiry`] for the parameters of a query string.
 pub(super) fn expiry_of_query(
     query: &Query<'_>,
-    ttl_start: impl FnOnce() -> TtlStart,
+    now: impl FnOnce() -> ClusterTime,
 ) -> Result<Option<Expiry>, ApiError> {
     let seconds = |text: Option<&str>, name, rule| {
         text.map(|text| Seconds::parse(text).ok_or(ApiError::Parameter { name, rule })).transpose()
     };
     let ttl = seconds(query.ttl.as_deref(), "ttl", TTL_RULE)?;
-    requested_expiry(ttl, seconds(query.expires.as_deref(), "expires", EXPIRES_RULE)?, ttl_start)
+    requested_expiry(ttl, seconds(query.expires.as_deref(), "expires", EXPIRES_RULE)?, now)
 }
 
 /// The value of [`EXPIRES_HEADER`]; `None` if no value of the item expires.
@@ -181,10 +185,7 @@ mod tests {
     use troupe_causality::{Context, Dot};
 
     fn asked(query: &str) -> Result<Option<u64>, String> {
-        let expiry = expiry_of_query(&Query::parse(query).unwrap(), || TtlStart {
-            at: WallMs(100_500),
-            distrusted_ms: 0,
-        });
+        let expiry = expiry_of_query(&Query::parse(query).unwrap(), || WallMs(100_500).into());
         expiry.map(|expiry| expiry.map(Expiry::unix_ms)).map_err(|error| error.to_string())
     }
 

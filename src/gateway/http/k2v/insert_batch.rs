@@ -19,7 +19,7 @@ use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use troupe_base::cluster_time::TtlStart;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{Partition, ShardIndex, SortKey};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::{Context, Expiry, TokenKey, Value};
@@ -29,12 +29,12 @@ use troupe_shard::{BatchPart, Condition, ItemWrite, Receipt, WriteError};
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let tokens = request.control.token_key.clone();
-    let ttl_start = service.replicas.time().read().ttl_start;
+    let now = service.replicas.time().now();
     let key = tokens.clone();
     let bytes_max = service.value_bytes_max;
     let id = request.query.id.as_deref().map(str::to_owned);
     let parse = move |body: &[u8], grant: &Grant| {
-        parse_insert_batch(body, id.as_deref(), grant, &key, bytes_max, ttl_start)
+        parse_insert_batch(body, id.as_deref(), grant, &key, bytes_max, now)
     };
     let PlainBatch { writes, order } = match request.parse(parse).await? {
         InsertBatch::Plain(batch) => batch,
@@ -170,14 +170,14 @@ pub(super) struct InsertItem<'b> {
     expires: Option<Seconds>,
 }
 
-/// Reads and validates the whole body. Times to live count from `ttl_start`.
+/// Reads and validates the whole body. Times to live count from `now`.
 pub fn parse_insert_batch(
     body: &[u8],
     id: Option<&str>,
     grant: &Grant,
     tokens: &TokenKey,
     value_bytes_max: usize,
-    ttl_start: TtlStart,
+    now: ClusterTime,
 ) -> Result<InsertBatch, ApiError> {
     let items: Vec<InsertItem<'_>> = parse_list(body, BATCH_ITEMS_MAX)?;
     let is_conditional = items.iter().any(|item| item.condition.is_some());
@@ -199,7 +199,7 @@ pub fn parse_insert_batch(
         let sort_key = SortKey::new(&item.sk.0).map_err(|error| in_element(error.into()))?;
         let condition =
             item.condition.as_ref().map(|text| parse_condition(&text.0)).transpose().map_err(in_element)?;
-        let expiry = requested_expiry(item.ttl, item.expires, || ttl_start).map_err(in_element)?;
+        let expiry = requested_expiry(item.ttl, item.expires, || now).map_err(in_element)?;
         let value = value(&item.v, expiry, value_bytes_max).map_err(in_element)?;
         let context = match &item.ct {
             Some(_) if condition.is_some() => return Err(in_element(ApiError::TokenAndCondition)),
@@ -308,7 +308,7 @@ mod tests {
     fn parse(body: &str) -> Result<PlainBatch, ApiError> {
         let grant = Grant::unrestricted(BucketId([0; 32]));
         let tokens = TokenKey::new(&[1; 32]);
-        match parse_insert_batch(body.as_bytes(), None, &grant, &tokens, 4, TtlStart::default())? {
+        match parse_insert_batch(body.as_bytes(), None, &grant, &tokens, 4, ClusterTime::default())? {
             InsertBatch::Plain(batch) => Ok(batch),
             InsertBatch::Conditional(_) => panic!("{body} has no condition"),
         }

@@ -77,7 +77,7 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
 
 pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let condition = Preconditions::of(request.head.headers())?.into_condition()?;
-    let expiry = expiry_of_query(&request.query, || service.replicas.time().read().ttl_start)?;
+    let expiry = expiry_of_query(&request.query, || service.replicas.time().now())?;
     service.write_item(request, condition, Value::until(Cow::Owned(request.body.to_vec()), expiry))
 }
 

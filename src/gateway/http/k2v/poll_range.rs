@@ -42,7 +42,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         // A read that finds nothing new moves it on, so that the next read need not compare the same items again.
         let mut reached = seen.clone().unwrap_or_default();
         let read = async |_: &mut QuorumSubscription| {
-            let issued = replicas.time().now().hides_upto;
+            let issued = replicas.time().now().earliest;
             let renewal = seen.as_ref().and_then(|seen| renewal_of(seen, issued, replicas.marker_renewal()));
             let changes = replicas.changes(&partition, range.clone(), reached.clone()).await?;
             let pages = ChangedItems {

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use troupe_audit::{AuditLine, Initiator};
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::WRITE_TIMEOUT_S;
 use troupe_base::request_context::{RequestContext, on_account};
@@ -60,7 +60,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     if account.is_user() || request.is_body_open {
         return Err(ApiError::MayNotRevoke);
     }
-    let (prefix, up_to_ms) = parse_revoke(request.body, cluster_now())?;
+    let (prefix, up_to_ms) = parse_revoke(request.body, cluster_time().current()?)?;
     let bucket = request.control.bucket(request.grant.bucket()).ok_or(ApiError::NoSuchBucket)?;
     let key = request.grant.key();
     let revocation = bucket.revocation(key, prefix, up_to_ms);

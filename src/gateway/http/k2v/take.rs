@@ -33,6 +33,9 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         return Err(ApiError::Transaction { rule: "be signed: presign the URL with the hash of its body" });
     }
     let take = parse_take(request.body, &request.grant, request.partition()?)?;
+    if let TakeKind::Lease { .. } = take.kind {
+        service.replicas.time().now().latest?;
+    }
     let is_poll = !take.wait.is_zero();
     let answer = Box::pin(take.run(service.transactor(&request.grant), service.stopping.clone()));
     Ok(Outcome::Revised { grant: request.grant.clone(), is_poll, answer })

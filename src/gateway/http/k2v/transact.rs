@@ -19,7 +19,7 @@ use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use troupe_base::cluster_time::TtlStart;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{Partition, SortKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, JOB_DELAY_MS_MAX};
 use troupe_causality::{TokenKey, Value};
@@ -35,10 +35,9 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     }
     let partition = request.grant.partition(request.target.partition_key.as_deref().unwrap_or_default())?;
     let bytes_max = service.value_bytes_max;
-    let ttl_start = service.replicas.time().read().ttl_start;
-    let mut transaction = request
-        .parse(move |body, grant| parse_transact(body, grant, partition, bytes_max, ttl_start))
-        .await?;
+    let now = service.replicas.time().now();
+    let mut transaction =
+        request.parse(move |body, grant| parse_transact(body, grant, partition, bytes_max, now)).await?;
     let access = if transaction.writes() { Access::Write } else { Access::Read };
     let grant = request.grant.for_access(request.control, access)?;
     grant.admit(transaction.partition.key.as_str())?;
@@ -101,13 +100,13 @@ pub(super) struct RawOperation<'b> {
     expires: Option<SecondsOrNever>,
 }
 
-/// Reads and validates the whole body. Times to live count from `ttl_start`.
+/// Reads and validates the whole body. Times to live count from `now`.
 pub fn parse_transact(
     body: &[u8],
     grant: &Grant,
     partition: Partition,
     value_bytes_max: usize,
-    ttl_start: TtlStart,
+    now: ClusterTime,
 ) -> Result<Arc<Transaction>, ApiError> {
     let RawTransaction { id, ops: List(ops) } = parse(body)?;
     if ops.is_empty() {
@@ -120,8 +119,7 @@ pub fn parse_transact(
         });
     }
     let operations = ops.iter().enumerate().map(|(at, raw)| {
-        raw.validate(value_bytes_max, ttl_start)
-            .map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
+        raw.validate(value_bytes_max, now).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
     });
     let operations = operations.collect::<Result<Vec<_>, _>>()?;
     let id = id.as_ref().filter(|_| operations.iter().any(|operation| operation.action.is_some()));
@@ -130,7 +128,7 @@ pub fn parse_transact(
 }
 
 impl RawOperation<'_> {
-    fn validate(&self, value_bytes_max: usize, ttl_start: TtlStart) -> Result<ItemOperation, ApiError> {
+    fn validate(&self, value_bytes_max: usize, now: ClusterTime) -> Result<ItemOperation, ApiError> {
         if let Some(rule) = self.broken_rule() {
             return Err(ApiError::Operation { rule });
         }
@@ -138,7 +136,7 @@ impl RawOperation<'_> {
             sort_key: SortKey::new(&self.sk.0)?,
             condition: self.condition.as_ref().map(|text| parse_condition(&text.0)).transpose()?,
             wants_values: self.get,
-            action: self.action(value_bytes_max, ttl_start)?,
+            action: self.action(value_bytes_max, now)?,
         })
     }
 
@@ -177,9 +175,12 @@ impl RawOperation<'_> {
         rules.into_iter().find_map(|(is_broken, rule)| is_broken.then_some(rule))
     }
 
-    fn action(&self, value_bytes_max: usize, ttl_start: TtlStart) -> Result<Option<ItemAction>, ApiError> {
-        let expiry = requested_expiry(self.ttl, self.expires.and_then(|expires| expires.0), || ttl_start)?;
+    fn action(&self, value_bytes_max: usize, now: ClusterTime) -> Result<Option<ItemAction>, ApiError> {
+        let expiry = requested_expiry(self.ttl, self.expires.and_then(|expires| expires.0), || now)?;
         let delay_ms = self.delay.map_or(Ok(0), |delay| delay.ms_within("delay", 0..=JOB_DELAY_MS_MAX))?;
+        if delay_ms > 0 || self.lease.is_some() {
+            now.latest?;
+        }
         let value = |base64: &Text<'_>| decoded_value(&base64.0, expiry, value_bytes_max);
         Ok(Some(match self {
             Self { set: Nullable::Given(base64), .. } => ItemAction::Set(value(base64)?),

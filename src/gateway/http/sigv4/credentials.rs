@@ -202,7 +202,7 @@ impl AmzDate {
     }
 
     /// Seconds since 1970; negative before.
-    fn unix_s(&self) -> i64 {
+    pub(super) fn unix_s(&self) -> i64 {
         self.unix_s
     }
 }

@@ -57,6 +57,13 @@ pub fn claimed_key_id<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Op
     claim.credential.split('/').next().map(str::to_owned)
 }
 
+/// The unverified date of a request, in Unix seconds.
+pub fn claimed_date_s<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Option<i64> {
+    let mut query = CanonicalQuery::default();
+    query.read(head.raw_query).ok()?;
+    Some(Claim::read(&Headers::collect(head.headers).ok()?, &query).ok()?.date.unix_s())
+}
+
 /// Examines a request that was refused with [`SigV4Error::AccessDenied`]. `body` counts only if the head states no
 /// payload hash. An unknown key costs the same work as a wrong secret.
 pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(

@@ -31,7 +31,7 @@ mod signing_key;
 mod tests;
 mod verifier;
 
-pub use diagnosis::{Mismatch, claimed_key_id, diagnose};
+pub use diagnosis::{Mismatch, claimed_date_s, claimed_key_id, diagnose};
 pub(crate) use encode::escapes_are_complete;
 pub use error::{MalformedPart, SigV4Error};
 pub use head::{BodyHash, HeaderSource, PayloadCheck, RequestHead};

@@ -5,7 +5,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClockReading;
 
 /// The true time at the start of a run, in milliseconds since 1970.
-pub(super) const START_MS: u64 = 1_800_000_000_000;
+const START_MS: u64 = 1_800_000_000_000;
 
 /// A right wall clock is off by at most this much.
 pub(super) const ERROR_MS_MAX: u64 = 50;
@@ -19,6 +19,9 @@ pub(super) struct Clocks {
     drift_percent: i64,
     /// How much faster the monotonic clock runs, in millionths.
     monotonic_drift: u64,
+    /// The true time that has passed outside `elapsed_ms`, and how much of it the monotonic clock has counted.
+    skipped_ms: u64,
+    awake_ms: u64,
 }
 
 fn either_way(random: &mut Random, size: u64) -> i64 {
@@ -31,8 +34,14 @@ pub(super) fn jump_size(random: &mut Random) -> u64 {
 
 impl Clocks {
     pub(super) fn right(random: &mut Random) -> Clocks {
-        let mut clocks =
-            Clocks { ahead_ms: 0, set_at_ms: 0, drift_percent: 0, monotonic_drift: random.between(0, 200) };
+        let mut clocks = Clocks {
+            ahead_ms: 0,
+            set_at_ms: 0,
+            drift_percent: 0,
+            monotonic_drift: random.between(0, 200),
+            skipped_ms: 0,
+            awake_ms: 0,
+        };
         clocks.correct(random);
         clocks
     }
@@ -62,6 +71,16 @@ impl Clocks {
         self.drift_percent = either_way(random, percent);
     }
 
+    /// Lets time pass at once. The monotonic clock stands still unless the machine `is_awake`.
+    pub(super) fn skip(&mut self, skipped_ms: u64, is_awake: bool) {
+        self.skipped_ms += skipped_ms;
+        self.awake_ms += if is_awake { skipped_ms } else { 0 };
+    }
+
+    pub(super) fn true_ms(&self, elapsed_ms: u64) -> u64 {
+        START_MS + elapsed_ms + self.skipped_ms
+    }
+
     pub(super) fn ahead_ms(&self, elapsed_ms: u64) -> i64 {
         self.ahead_ms + (elapsed_ms - self.set_at_ms).cast_signed() * self.drift_percent / 100
     }
@@ -72,8 +91,8 @@ impl Clocks {
 
     pub(super) fn read(&self, elapsed_ms: u64) -> ClockReading {
         ClockReading {
-            wall: WallMs((START_MS + elapsed_ms).saturating_add_signed(self.ahead_ms(elapsed_ms))),
-            monotonic_ms: elapsed_ms + elapsed_ms * self.monotonic_drift / 1_000_000,
+            wall: WallMs(self.true_ms(elapsed_ms).saturating_add_signed(self.ahead_ms(elapsed_ms))),
+            monotonic_ms: self.awake_ms + elapsed_ms + elapsed_ms * self.monotonic_drift / 1_000_000,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Expiry under wrong clocks: one, three or five replicas of a partition, with the production shard core, store, clock
 //! core and readers.
 //!
-//! The wall clocks of a minority jump and drift, or all of them jump ahead. Messages are late or lost, lanes refuse batches, and nodes restart. The oracle
+//! The wall clocks of a minority jump and drift, or all of them jump ahead, or all start a month behind, or a machine
+//! is suspended. Messages are late or lost, lanes refuse batches, and nodes restart. The oracle
 //! knows the true time. This simulation has seeds of its own, so it changes no run of the others.
 
 mod clocks;
@@ -25,13 +26,16 @@ type Broken = (&'static str, String);
 const SEEDS: [u64; 2] = [300, 3];
 
 /// Each mutation, with the promise that it must break. A short test run tries the first two.
-const MUTATIONS: [(Mutation, &str); 12] = [
+const MUTATIONS: [(Mutation, &str); 15] = [
     (Mutation::HiddenByOwnClock, NEVER_EARLY),
     (Mutation::DeletedByOwnClock, NEVER_EARLY),
     (Mutation::TtlFromOwnClock, NEVER_EARLY),
     (Mutation::ClockJumpTrusted, NEVER_EARLY),
     (Mutation::ClockTrustedAtStart, NEVER_EARLY),
     (Mutation::ClockJumpForgottenAtRestart, NEVER_EARLY),
+    (Mutation::OldClockTrustedAtStart, NEVER_EARLY),
+    (Mutation::SuspensionIgnored, NEVER_EARLY),
+    (Mutation::ClockTransitIgnored, NEVER_EARLY),
     (Mutation::HiddenValueSuperseded, NEVER_EARLY),
     (Mutation::ExpiredSiblingKept, SUPERSEDED),
     (Mutation::LeaseOutlivesAJump, NEVER_LATE),

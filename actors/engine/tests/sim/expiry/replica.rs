@@ -6,10 +6,9 @@ use crate::random::Random;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::{ClockCore, ClusterTime, SavedTime};
+use troupe_base::cluster_time::{ClockCore, ClockDoubt, ClusterTime, SavedTime};
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
 use troupe_causality::Item;
-use troupe_garbage_collection::expiries::ExpiryPass;
 use troupe_quorum::item_read::core::ReplicaItem;
 use troupe_quorum::local_replica::index_page;
 use troupe_quorum::page::{PageBudget, PageLimits};
@@ -17,7 +16,7 @@ use troupe_shard::{ShardCore, ShardLimits};
 use troupe_store::lane::Fence;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
-use troupe_store::{Epoch, Snapshot, Store};
+use troupe_store::{Epoch, Snapshot};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
 /// The partition of all items.
@@ -90,7 +89,7 @@ impl Replica {
         time.resume(self.clocks.read(elapsed_ms), self.saved);
         self.process = Process::start(at, nodes, &self.store, time, random);
         self.process.started_wrong =
-            !self.clocks.is_right(elapsed_ms) || self.time(elapsed_ms).jump_ms.is_some();
+            !self.clocks.is_right(elapsed_ms) || self.doubt(elapsed_ms).jump_ms.is_some();
     }
 
     /// Saves the time if that `is_due`, or the clock has jumped.
@@ -103,6 +102,10 @@ impl Replica {
 
     pub(super) fn time(&self, elapsed_ms: u64) -> ClusterTime {
         self.process.time.estimate().at(self.clocks.read(elapsed_ms))
+    }
+
+    pub(super) fn doubt(&self, elapsed_ms: u64) -> ClockDoubt {
+        self.process.time.estimate().doubt(self.clocks.read(elapsed_ms))
     }
 
     pub(super) fn item(&self, item: usize) -> Item<'static> {
@@ -129,20 +132,6 @@ impl Replica {
             PartitionCounters::of(&item)
         };
         let counted = (0..ITEMS).map(count).fold(PartitionCounters::default(), PartitionCounters::and);
-        let mut counting = ExpiryPass::new(now);
-        let totals = self.store.digests().buckets();
-        while let Some(due) = counting.next_page(&snapshot).expect("the store is intact") {
-            totals.hide(&due.totals);
-        }
-        let total = totals.of(bucket).counters;
-        totals.unhide_all();
-        if [listed, total] == [counted; 2] {
-            Ok(())
-        } else {
-            Err((
-                COUNTED,
-                format!("{listed:?} in the index and {total:?} in the totals, instead of {counted:?}"),
-            ))
-        }
+        if listed == counted { Ok(()) } else { Err((COUNTED, format!("{listed:?} instead of {counted:?}"))) }
     }
 }

@@ -1,13 +1,13 @@
 //! The events of a run, and the oracle.
 
-use super::clocks::{ERROR_MS_MAX, START_MS, jump_size};
+use super::clocks::{ERROR_MS_MAX, jump_size};
 use super::replica::{ITEMS, PARTITION, Replica, item_key, node_id};
 use super::{Broken, DELETED, NEVER_EARLY, NEVER_LATE, SUPERSEDED};
 use crate::random::Random;
 use crate::scheduler::Scheduler;
 use std::sync::LazyLock;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::{ClockReport, ExpiryTime, TtlStart};
+use troupe_base::cluster_time::{ClockReport, ClusterTime};
 use troupe_base::limits::CLOCK_START_GAP_MS_MAX;
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_garbage_collection::expiries::ExpiryPass;
@@ -31,6 +31,8 @@ const DELAY_MS_MAX: u64 = 200;
 /// How early a value may end by the true time: right clocks are a little off, and monotonic ones drift.
 const EARLY_MS_MAX: u64 = 2 * ERROR_MS_MAX;
 
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
 /// Which clocks go wrong in a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wrong {
@@ -38,6 +40,10 @@ enum Wrong {
     First(usize),
     /// All of them jump ahead, and no operator confirms that. Values may be hidden early, but none is lost.
     All,
+    /// The power fails for a day, and all of them start a month behind. A time server sets them one by one.
+    Unset,
+    /// None, but the first machine is suspended.
+    Asleep,
 }
 
 /// The plans for one, three and five nodes.
@@ -55,6 +61,7 @@ enum Message {
         from: usize,
         to: usize,
         report: ClockReport,
+        sent_ms: u64,
     },
     Commit {
         at: usize,
@@ -87,7 +94,7 @@ enum Waiting {
 struct Written {
     item: usize,
     expiry: Option<Expiry>,
-    /// [`TtlStart::distrusted_ms`] of the write.
+    /// [`ClusterTime::distrusted_ms`] of the write.
     distrusted_ms: u64,
     /// The true time at which its time to live is over.
     over_ms: u64,
@@ -119,6 +126,8 @@ fn numbers(item: &Item<'_>) -> Vec<usize> {
 pub(super) struct World {
     wrong: Wrong,
     faults: u64,
+    /// When time last passed at once. Gossip from before then arrives only at the machine that slept.
+    skipped_at_ms: u64,
     random: Random,
     /// Each node's lane is a channel.
     scheduler: Scheduler<Message, usize>,
@@ -132,10 +141,24 @@ impl World {
         let mut random = Random::new(seed);
         let nodes = *random.pick(&[1, 3, 3, 5]);
         let replicas = (0..nodes).map(|at| Replica::new(at, nodes, &mut random)).collect();
-        let wrong = if random.percent(30) { Wrong::All } else { Wrong::First((nodes / 2).max(1)) };
+        let wrong = match random.below(10) {
+            0 | 1 => Wrong::All,
+            2 => Wrong::Unset,
+            3 => Wrong::Asleep,
+            _ => Wrong::First((nodes / 2).max(1)),
+        };
         let requests = Vec::new();
         let written = Vec::new();
-        World { wrong, faults: 0, random, scheduler: Scheduler::new(), replicas, requests, written }
+        World {
+            wrong,
+            faults: 0,
+            skipped_at_ms: 0,
+            random,
+            scheduler: Scheduler::new(),
+            replicas,
+            requests,
+            written,
+        }
     }
 
     pub(super) fn run(mut self) -> Result<(), Broken> {
@@ -147,10 +170,13 @@ impl World {
                 Message::Request => self.request()?,
                 Message::Fault => self.fault(),
                 Message::Tick(at) => self.tick(at),
-                Message::Gossip { from, to, report } => {
+                Message::Gossip { to, sent_ms, .. }
+                    if sent_ms < self.skipped_at_ms && (to != 0 || self.wrong != Wrong::Asleep) => {}
+                Message::Gossip { from, to, report, .. } => {
                     let elapsed_ms = self.elapsed_ms();
                     let replica = &mut self.replicas[to];
-                    replica.process.time.report(replica.clocks.read(elapsed_ms), node_id(from), report);
+                    let now = replica.clocks.read(elapsed_ms);
+                    replica.process.time.report(now, node_id(from), report, DELAY_MS_MAX);
                     replica.process.heard.insert(from);
                 }
                 Message::Commit { at, epoch, batch, fence, writes } => {
@@ -169,7 +195,7 @@ impl World {
     }
 
     fn true_ms(&self) -> u64 {
-        START_MS + self.elapsed_ms()
+        self.replicas[0].clocks.true_ms(self.elapsed_ms())
     }
 
     fn wall(&self, at: usize) -> WallMs {
@@ -197,6 +223,8 @@ impl World {
         match self.wrong {
             Wrong::First(culprits) => self.fault_of_one(culprits),
             Wrong::All => self.fault_of_all(),
+            Wrong::Unset => self.cut_power_or_set_a_clock(),
+            Wrong::Asleep => self.suspend(),
         }
         self.send(4000, Message::Fault);
     }
@@ -246,6 +274,32 @@ impl World {
         }
     }
 
+    fn cut_power_or_set_a_clock(&mut self) {
+        let elapsed_ms = self.elapsed_ms();
+        let nodes = self.replicas.len();
+        let is_cut = self.random.percent(25);
+        for (at, replica) in self.replicas.iter_mut().enumerate() {
+            if is_cut {
+                replica.clocks.skip(DAY_MS, false);
+                replica.clocks.set(-(30 * DAY_MS).cast_signed());
+                replica.restart(at, nodes, elapsed_ms, &mut self.random);
+            } else if self.random.percent(60) {
+                replica.clocks.correct(&mut self.random);
+            }
+        }
+        if is_cut {
+            self.skipped_at_ms = elapsed_ms;
+        }
+    }
+
+    fn suspend(&mut self) {
+        let slept_ms = *self.random.pick(&[5000, 600_000]);
+        for (at, replica) in self.replicas.iter_mut().enumerate() {
+            replica.clocks.skip(slept_ms, at != 0);
+        }
+        self.skipped_at_ms = self.elapsed_ms();
+    }
+
     fn tick(&mut self, at: usize) {
         self.scheduler.send(1_000_000, Message::Tick(at));
         let elapsed_ms = self.elapsed_ms();
@@ -254,7 +308,7 @@ impl World {
         let report = sender.process.time.estimate().own_report(sender.clocks.read(elapsed_ms));
         for to in (0..nodes).filter(|to| *to != at) {
             if !self.fails(20) {
-                self.send(DELAY_MS_MAX, Message::Gossip { from: at, to, report });
+                self.send(DELAY_MS_MAX, Message::Gossip { from: at, to, report, sent_ms: elapsed_ms });
             }
         }
         let replica = &mut self.replicas[at];
@@ -311,9 +365,9 @@ impl World {
             return Ok(());
         }
         let time = self.replicas[gateway].time(self.elapsed_ms());
-        self.replicas[gateway].check_index(time.now)?;
+        self.replicas[gateway].check_index(time.earliest)?;
         self.check_stored(item)?;
-        let read = self.read(item, time.for_values());
+        let read = self.read(item, time);
         self.check_leases(gateway, &numbers(&read))?;
         let hides_early = self.may_hide_early(gateway);
         if !hides_early {
@@ -333,7 +387,7 @@ impl World {
             context = read.token_context();
         }
         let ttl_ms = Some(self.random.between(1, 7000)).filter(|_| self.random.percent(85));
-        self.write(item, context, time.ttl_start, ttl_ms)
+        self.write(item, context, time, ttl_ms.filter(|_| time.latest.is_ok()))
     }
 
     /// Whether most of the clocks that a node goes by may be wrong. A node by itself goes by the clock that it started with.
@@ -342,10 +396,11 @@ impl World {
         let elapsed_ms = self.elapsed_ms();
         match (self.replicas.len(), self.wrong) {
             (1, _) => {
-                let has_jumped = replica.time(elapsed_ms).jump_ms.is_some_and(|jump_ms| jump_ms > 0);
+                let has_jumped = replica.doubt(elapsed_ms).jump_ms.is_some_and(|jump_ms| jump_ms > 0);
                 replica.process.started_wrong && (has_jumped || !replica.clocks.is_right(elapsed_ms))
             }
             (_, Wrong::All) => true,
+            (_, Wrong::Unset | Wrong::Asleep) => false,
             (nodes, Wrong::First(culprits)) => culprits > 1 && replica.process.heard.len() < nodes - 1,
         }
     }
@@ -355,14 +410,19 @@ impl World {
     fn knows_the_time(&self, at: usize) -> bool {
         let replica = &self.replicas[at];
         match self.replicas.len() {
-            _ if self.may_hide_early(at) => false,
+            _ if self.may_hide_early(at) || replica.time(self.elapsed_ms()).latest.is_err() => false,
+            _ if matches!(self.wrong, Wrong::Unset | Wrong::Asleep)
+                && replica.doubt(self.elapsed_ms()).jump_ms.is_some() =>
+            {
+                false
+            }
             1 => replica.clocks.ahead_ms(self.elapsed_ms()) >= -ERROR_MS_MAX.cast_signed(),
             nodes => replica.process.heard.len() == nodes - 1,
         }
     }
 
     /// Lists one item from a majority of the replicas.
-    fn read(&mut self, item: usize, now: ExpiryTime) -> Item<'static> {
+    fn read(&mut self, item: usize, now: ClusterTime) -> Item<'static> {
         let nodes = self.replicas.len();
         let first = self.random.below(self.replicas.len());
         let states: Vec<_> =
@@ -382,20 +442,20 @@ impl World {
         &mut self,
         item: usize,
         context: Context,
-        start: TtlStart,
+        start: ClusterTime,
         ttl_ms: Option<u64>,
     ) -> Result<(), Broken> {
         let number = self.written.len();
         let at = self.random.below(self.replicas.len());
         let expiry = ttl_ms.and_then(|ttl_ms| Expiry::after(start, ttl_ms));
         let ends_ms = self.true_ms() + ttl_ms.unwrap_or(0);
-        // A peer's clock is known only as well as its messages are fast.
-        if expiry.is_some_and(|expiry| expiry.moment().0 < ends_ms - EARLY_MS_MAX - DELAY_MS_MAX) {
+        if expiry.is_some_and(|expiry| expiry.moment().0 < ends_ms - EARLY_MS_MAX) {
             return Err((NEVER_EARLY, format!("{ttl_ms:?} ms from {start:?} end at {expiry:?}")));
         }
         let time = self.replicas[at].time(self.elapsed_ms());
         let stored = self.replicas[at].item(item);
-        let is_sure = self.knows_the_time(at) && time.start_gap_ms.is_none();
+        let is_sure =
+            self.knows_the_time(at) && self.replicas[at].doubt(self.elapsed_ms()).start_gap_ms.is_none();
         let has_expired = |value: &Value<'_>| {
             let is_due = value.expiry().is_some_and(|expiry| expiry.is_due(WallMs(self.true_ms() - 1000)));
             (is_sure && is_due) || matches!(value, Value::Expired(_))
@@ -416,7 +476,7 @@ impl World {
         let sort_key = item_key(item).sort_key;
         let value = Value::until(number.to_be_bytes().to_vec().into(), expiry);
         let writes = [ItemWrite { partition, sort_key, context, value }];
-        let plan = WritePlan { expiry_time: time.for_values(), ..PLANS[self.replicas.len() / 2].clone() };
+        let plan = WritePlan { expiry_time: time, ..PLANS[self.replicas.len() / 2].clone() };
         let wall = self.wall(at);
         let Replica { store, process, .. } = &mut self.replicas[at];
         let snapshot = store.snapshot().expect("the store is intact");
@@ -485,7 +545,7 @@ impl World {
 
     /// Checks what a majority holds, hidden or not.
     fn check_stored(&mut self, item: usize) -> Result<(), Broken> {
-        let stored = self.read(item, ExpiryTime::default());
+        let stored = self.read(item, ClusterTime::default());
         for (number, written) in self.written.iter().enumerate().filter(|(_, written)| written.item == item) {
             if written.is_promised(self.true_ms()) && !numbers(&stored).contains(&number) {
                 return Err((NEVER_EARLY, format!("write {number} is lost: {stored:?}")));
@@ -501,7 +561,7 @@ impl World {
     /// On a node by itself, a time to live that began after a jump ahead ends in time, unless another fault follows.
     fn check_leases(&self, gateway: usize, shown: &[usize]) -> Result<(), Broken> {
         let has_jumped =
-            self.replicas[gateway].time(self.elapsed_ms()).jump_ms.is_some_and(|jump_ms| jump_ms > 0);
+            self.replicas[gateway].doubt(self.elapsed_ms()).jump_ms.is_some_and(|jump_ms| jump_ms > 0);
         let is_late = |number: &&usize| {
             let Written { expiry, over_ms, faults, .. } = &self.written[**number];
             expiry.is_some() && *faults == self.faults && over_ms + EARLY_MS_MAX < self.true_ms()
