@@ -671,10 +671,10 @@ export class Lock {
   async #claim(wait, until, signal) {
     for (let lateAnswers = 0; lateAnswers < ATTEMPTS_MAX; ) {
       const claim = { sortKey: this.#name, set: randomName(), condition: 'absent', expiresIn: this.#lease }
-      const end = after(this.#lease)
+      const end = leaseEnd(this.#lease)
       try {
         const [{ etag, revision }] = await this.#partition.transact([claim], { signal })
-        if (performance.now() < end) return new HeldLock(this.#partition, claim, { etag, fence: revision, end })
+        if (timeLeft(end) > 0) return new HeldLock(this.#partition, claim, { etag, fence: revision, end })
         lateAnswers++
       } catch (error) {
         const holder = refusedFor('condition', error)
@@ -710,12 +710,21 @@ export class Lock {
   }
 }
 
+/** The end of a lease by both clocks: only the wall clock counts a suspension. */
+function leaseEnd(seconds) {
+  return { monotonic: after(seconds), wall: Date.now() + seconds * 1000 }
+}
+
+function timeLeft({ monotonic, wall }) {
+  return Math.min(monotonic - performance.now(), wall - Date.now())
+}
+
 class HeldLock {
   #partition
   #name
   #lease
   #etag
-  /** When the lease ends at the earliest, as a time of `performance.now`. */
+  /** When the lease ends at the earliest. */
   #end
   #timer
   /** The last error since the lease was renewed. */
@@ -751,14 +760,14 @@ class HeldLock {
 
   get isHeld() {
     // The timer is late if the event loop was blocked.
-    if (performance.now() >= this.#end) this.#lose()
+    if (timeLeft(this.#end) <= 0) this.#lose()
     return !this.signal.aborted
   }
 
   async renew() {
     checkCount('renew', arguments, 0)
     return this.#inTurn(async () => {
-      const end = after(this.#lease)
+      const end = leaseEnd(this.#lease)
       const isRenewed = this.isHeld && (await this.#ifHolder({ touch: true, expiresIn: this.#lease }))
       if (isRenewed && this.isHeld) this.#endAt(end)
       else this.#lose()
@@ -789,7 +798,7 @@ class HeldLock {
   async #keepRenewing() {
     while (this.isHeld) {
       try {
-        await pause(this.#end - after((this.#lease * 2) / 3), this.signal)
+        await pause(timeLeft(this.#end) - (this.#lease * 2000) / 3, this.signal)
         await this.renew()
       } catch (error) {
         this.#cause = error
@@ -802,7 +811,7 @@ class HeldLock {
     clearTimeout(this.#timer)
     this.#end = end
     this.#cause = undefined
-    this.#timer = setTimeout(() => this.#lose(), Math.max(0, end - performance.now()))
+    this.#timer = setTimeout(() => this.#lose(), Math.max(0, timeLeft(end)))
   }
 
   #lose() {

@@ -145,6 +145,14 @@ class Protocol(unittest.TestCase):
                 time.sleep(0.1)
         self.assertIsInstance(loss.exception.__cause__, k2v.SlowDown)
 
+    def test_a_lease_ends_while_the_machine_is_suspended(self) -> None:
+        node = mock.Mock(return_value=[OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'])
+        lease = k2v.Lock(self.answered_by(node), "a", lease=600).acquire()
+        assert lease is not None
+        self.assertTrue(lease.is_held)
+        with mock.patch("time.time", return_value=time.time() + 600):
+            self.assertFalse(lease.is_held)
+
     def test_a_useless_retry_after_causes_no_busy_loop_and_no_endless_pause(self) -> None:
         for header, seconds in ((b"", 1), (b"0", 1), (b"-5", 1), (b"nan", 1), (b"7", 7), (b"9" * 5000, 3600)):
             node = mock.Mock(return_value=[b"HTTP/1.1 429 Slow\r\nretry-after: %b\r\n\r\n" % header])

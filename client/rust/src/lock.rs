@@ -1,7 +1,7 @@
 //! A lock with a lease and a fencing number.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -81,7 +81,7 @@ impl Lock {
         let started = Instant::now();
         loop {
             let claim = Op::set(&self.name, nonce()).if_absent().expiry(Expiry::In(self.lease));
-            let since = Instant::now();
+            let since = (Instant::now(), SystemTime::now());
             match self.partition.transact(&[claim]).await {
                 Ok(results) => {
                     let mut held = self.held(&results[0], since)?;
@@ -109,7 +109,7 @@ impl Lock {
         }
     }
 
-    fn held(&self, claim: &OpResult, since: Instant) -> Result<HeldLock, InvalidResponse> {
+    fn held(&self, claim: &OpResult, since: (Instant, SystemTime)) -> Result<HeldLock, InvalidResponse> {
         let etag = claim.etag.clone().ok_or(InvalidResponse::MissingField("etag"))?;
         let fence = claim.revision.ok_or(InvalidResponse::MissingField("revision"))?;
         Ok(HeldLock { lock: self.clone(), etag, fence, since: Some(since) })
@@ -124,7 +124,8 @@ pub struct HeldLock {
     etag: ETag,
     fence: u64,
     /// From before the request that began the lease, so it ends here first. `None` after a refused renewal.
-    since: Option<Instant>,
+    /// Only the wall clock counts a suspension.
+    since: Option<(Instant, SystemTime)>,
 }
 
 impl HeldLock {
@@ -134,7 +135,7 @@ impl HeldLock {
         self.fence
     }
 
-    /// Whether the lease still runs, by this machine's monotonic clock.
+    /// Whether the lease still runs, by both of this machine's clocks.
     #[must_use]
     pub fn is_held(&self) -> bool {
         !self.time_left().is_zero()
@@ -143,7 +144,7 @@ impl HeldLock {
     /// Begins the lease again. False if the lock is lost.
     pub async fn renew(&mut self) -> Result<bool, Error> {
         let Lock { partition, name, lease, .. } = &self.lock;
-        let since = Instant::now();
+        let since = (Instant::now(), SystemTime::now());
         let touch = partition.write(Op::touch(name, Expiry::In(*lease)), written);
         // A 429 that outlasts the lease is returned, so that the holder learns why it loses the lock.
         let patience = self.is_held().then(|| self.time_left() / 4 * 3);
@@ -204,7 +205,8 @@ impl HeldLock {
     }
 
     fn time_left(&self) -> Duration {
-        self.since.map_or(Duration::ZERO, |since| self.lock.lease.saturating_sub(since.elapsed()))
+        let Some((monotonic, wall)) = self.since else { return Duration::ZERO };
+        self.lock.lease.saturating_sub(monotonic.elapsed().max(wall.elapsed().unwrap_or_default()))
     }
 
     /// A renewal is due after a third of the lease, which leaves it time to fail over.

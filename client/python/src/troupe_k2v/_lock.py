@@ -17,10 +17,15 @@ from ._partition import BasePartition, poll, transact
 from ._transaction import Op, Result, send
 
 
+def _clocks() -> tuple[float, float]:
+    """Only the wall clock counts a suspension, and only the monotonic clock never goes back."""
+    return time.monotonic(), time.time()
+
+
 class BaseLease:
     """What the blocking and the asynchronous lease share."""
 
-    def __init__(self, partition: BasePartition, claim: Result, seconds: float, asked_at: float) -> None:
+    def __init__(self, partition: BasePartition, claim: Result, seconds: float, asked_at: tuple[float, float]) -> None:
         self.fence = claim.revision
         """Higher than that of every earlier holder. A resource that refuses lower numbers is safe from a paused one."""
         self._caller = partition._caller
@@ -29,13 +34,18 @@ class BaseLease:
         self._etag = claim.etag
         self._seconds = seconds
         # From before the request, so that the lease ends here no later than in the cluster.
-        self._ends_at = asked_at + seconds
+        self._since: tuple[float, float] | None = asked_at
         self._renewal_error: K2VError | None = None
 
     @property
     def is_held(self) -> bool:
-        """False after a release, a refused renewal, or the end of the lease by this machine's monotonic clock."""
-        return time.monotonic() < self._ends_at
+        """False after a release, a refused renewal, or the end of the lease by one of this machine's clocks."""
+        return self._left() > 0
+
+    def _left(self) -> float:
+        if (since := self._since) is None:
+            return -math.inf
+        return self._seconds - max(time.monotonic() - since[0], time.time() - since[1])
 
 
 L = TypeVar("L", bound=BaseLease)
@@ -73,7 +83,7 @@ class BaseLock(Generic[L]):
     def _claim(self, until: float) -> Steps[L | None]:
         ops = [Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)]
         while True:
-            asked_at, token = time.monotonic(), None
+            asked_at, token = _clocks(), None
             try:
                 [claim] = yield from transact(self._partition, ops)
                 lease = self._lease_class(self._partition, claim, self._seconds, asked_at)
@@ -101,7 +111,7 @@ class BaseLock(Generic[L]):
 
 def renew(self: BaseLease) -> Steps[bool]:
     """Starts the lease again. Returns false if it had ended."""
-    asked_at = time.monotonic()
+    asked_at = _clocks()
     try:
         result = yield from _if_holder(self, Op.touch(self._name, condition=self._etag, expires_in=self._seconds))
     except K2VError as error:
@@ -109,19 +119,19 @@ def renew(self: BaseLease) -> Steps[bool]:
         raise
     if result:
         self._etag, self._renewal_error = result.etag, None
-    self._ends_at = asked_at + self._seconds if result else -math.inf
+    self._since = asked_at if result else None
     return bool(result)
 
 
 def release(self: BaseLease) -> Steps[bool]:
     """Frees the lock. Returns false if the lease had ended, and then leaves the next holder's alone."""
-    self._ends_at = -math.inf
+    self._since = None
     return bool((yield from _if_holder(self, Op.delete(self._name, condition=self._etag))))
 
 
 def until_renewal(self: BaseLease) -> float:
     """A renewal is due when a third of the lease has passed, which leaves time to fail over."""
-    return max(self._ends_at - time.monotonic() - self._seconds * 2 / 3, self._seconds / 30)
+    return max(self._left() - self._seconds * 2 / 3, self._seconds / 30)
 
 
 def leave(self: BaseLease) -> Steps[LockLost | None]:
