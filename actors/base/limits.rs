@@ -530,7 +530,7 @@ pub const CONTROL_QUIET_MS: u64 = 10_000;
 /// within [`CUT_OFF_AFTER_MS`]. Each contact costs 40 bytes.
 pub const CONTROL_PEERS_PER_EXCHANGE: usize = 20;
 
-/// Bytes of rows in one message between control planes, unless a single row is larger.
+/// Bytes of rows in one message between control planes, unless those of one hash bucket are more.
 pub const CONTROL_MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 /// Messages with rows in reply to one request. The next exchange finds the rest.

@@ -9,7 +9,7 @@ use super::decree::{Acceptor, Decree, DecreeMessage};
 use super::durable::{Change, DurableState};
 use super::event::{Effect, Event};
 use super::exchange::{BUCKETS, ExchangeSchedule, in_messages};
-use super::message::{ControlMessage, Envelope};
+use super::message::{BucketsAsOf, ControlMessage, Envelope};
 use super::newcomers::Absences;
 use super::own_rows::{OwnRows, OwnUpdate};
 use super::peers::{KnownPeers, layout_wanted};
@@ -23,6 +23,7 @@ use super::upgrade::Upgrade;
 use super::voter::{Voter, acceptor_after_loss};
 use super::work::{Action, AfterPersist, DiskQueue, Job};
 use crate::layout::LayoutParameters;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_base::coverage::{self, Situation};
@@ -295,7 +296,7 @@ impl ControlCore {
                 if let Some(change) = self.durable.joining(cluster) {
                     self.proposals.start_over();
                     self.status.set_joined(false);
-                    self.persist(change, AfterPersist::Compare(vec![peer]));
+                    self.persist(change, AfterPersist::Compare(vec![(peer, None)]));
                 }
             }
             Job::AcceptorRequest { from, request } => self.ask_acceptor(from, request),
@@ -373,7 +374,12 @@ impl ControlCore {
                 self.effects.push(Effect::Answer { request, result: Ok(()) });
             }
             AfterPersist::Broadcast => self.broadcast(rows),
-            AfterPersist::Compare(senders) => self.carry_out(senders.into_iter().map(Action::Exchange)),
+            AfterPersist::Compare(senders) => {
+                for (peer, whole) in senders {
+                    self.on_buckets_held(peer, whole);
+                    self.summarise_paced(peer);
+                }
+            }
             AfterPersist::DecreeApplied { decree, sender } => {
                 self.proposals.record_activity();
                 self.confirm_to(sender);
@@ -513,11 +519,12 @@ impl ControlCore {
 
     fn on_message(&mut self, from: NodeId, envelope: Envelope) {
         match envelope.message {
-            ControlMessage::Rows { is_broadcast, rows } => {
+            ControlMessage::Rows { is_broadcast, rows, whole } => {
                 let state = Box::new(ControlState::from_peer(&rows));
-                let senders = if is_broadcast { Vec::new() } else { vec![from] };
+                let push = if whole.is_some() { DiskQueue::push_first } else { DiskQueue::push_for_peer };
+                let senders = if is_broadcast { Vec::new() } else { vec![(from, whole)] };
                 if self.may_merge(&state) {
-                    self.queue.push_for_peer(Job::MergeRows { senders, state, cluster: envelope.cluster });
+                    push(&mut self.queue, Job::MergeRows { senders, state, cluster: envelope.cluster });
                 }
             }
             ControlMessage::Decided { change, decree } => {
@@ -532,11 +539,11 @@ impl ControlCore {
                 self.on_summary(from, digest, asked_ms, is_intact);
             }
             ControlMessage::Same { asked_ms, is_intact } => self.on_same(from, asked_ms, is_intact),
-            ControlMessage::Buckets { digests } if digests.len() == BUCKETS => {
-                self.on_buckets(from, &digests);
+            ControlMessage::Buckets { digests, asked_ms } if digests.len() == BUCKETS => {
+                self.on_buckets(from, &digests, asked_ms);
             }
-            ControlMessage::Buckets { digests: _ } => {}
-            ControlMessage::Wanted { buckets } => self.send_buckets(from, &buckets),
+            ControlMessage::Buckets { .. } => {}
+            ControlMessage::Wanted { buckets, asked_ms } => self.send_buckets(from, &buckets, asked_ms),
             ControlMessage::Decree(request) if request.requested_number().is_some() => {
                 self.queue.push_for_peer(Job::AcceptorRequest { from, request });
             }
@@ -610,7 +617,8 @@ impl ControlCore {
     fn on_summary(&mut self, from: NodeId, digest: u64, asked_ms: u64, is_intact: bool) {
         if digest != self.durable.digests().summary() {
             let digests = self.durable.digests().buckets().to_vec();
-            return self.send(from, ControlMessage::Buckets { digests });
+            let asked_ms = self.status.is_intact().then_some(asked_ms);
+            return self.send(from, ControlMessage::Buckets { digests, asked_ms });
         }
         self.send(from, ControlMessage::Same { asked_ms, is_intact: self.status.is_intact() });
         if is_intact && !self.status.has_agreed(from) {
@@ -632,19 +640,32 @@ impl ControlCore {
         self.join();
     }
 
-    fn on_buckets(&mut self, from: NodeId, digests: &[u64]) {
-        let buckets = self.durable.digests().differing(digests);
+    fn on_buckets_held(&mut self, peer: NodeId, held: Option<BucketsAsOf>) {
+        let held = held.filter(|held| held.asked_ms <= self.uptime_ms);
+        if let Some(asked_ms) = held.and_then(|held| self.status.record_buckets(peer, &held)) {
+            self.on_same(peer, asked_ms, true);
+        }
+    }
+
+    fn on_buckets(&mut self, from: NodeId, digests: &[u64], asked_ms: Option<u64>) {
+        let (buckets, equal) = self.durable.digests().compare(digests);
+        self.on_buckets_held(from, asked_ms.map(|asked_ms| BucketsAsOf { buckets: equal, asked_ms }));
         if buckets.is_empty() {
             // The differing rows have arrived meanwhile. No rows will follow to trigger another summary, so send one.
             return self.summarise_paced(from);
         }
-        self.send_buckets(from, &buckets);
-        self.send(from, ControlMessage::Wanted { buckets });
+        self.send_buckets(from, &buckets, None);
+        self.send(from, ControlMessage::Wanted { buckets, asked_ms });
     }
 
-    fn send_buckets(&mut self, to: NodeId, buckets: &[u8]) {
-        for rows in in_messages(self.durable.rows_in(buckets)) {
-            self.send(to, ControlMessage::Rows { is_broadcast: false, rows });
+    fn send_buckets(&mut self, to: NodeId, buckets: &[u8], asked_ms: Option<u64>) {
+        let asked_ms = asked_ms.filter(|_| self.status.is_intact());
+        let buckets = BTreeSet::from_iter(buckets).into_iter();
+        for (buckets, rows) in in_messages(buckets.map(|bucket| (*bucket, self.durable.rows_in(*bucket)))) {
+            let whole = asked_ms.map(|asked_ms| BucketsAsOf { buckets, asked_ms });
+            if whole.is_some() || !rows.is_empty() {
+                self.send(to, ControlMessage::Rows { is_broadcast: false, rows, whole });
+            }
         }
     }
 
@@ -653,7 +674,7 @@ impl ControlCore {
             return;
         }
         for peer in self.peers.linked().clone() {
-            self.send(peer, ControlMessage::Rows { is_broadcast: true, rows: rows.to_vec() });
+            self.send(peer, ControlMessage::Rows { is_broadcast: true, rows: rows.to_vec(), whole: None });
         }
     }
 

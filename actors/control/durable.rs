@@ -121,12 +121,10 @@ impl DurableState {
         Some((cluster, &accepted.decree))
     }
 
-    /// The rows of these buckets. Whole buckets come in order, so that they converge one by one if one exchange cannot
-    /// carry them all.
-    pub(super) fn rows_in(&self, buckets: &[u8]) -> impl Iterator<Item = Row> {
-        let buckets: BTreeSet<u8> = buckets.iter().copied().collect();
-        let keys = buckets.into_iter().flat_map(|bucket| self.digests.keys(bucket));
-        keys.filter_map(|key| Some((key.to_vec(), self.state.to_row(key)?)))
+    /// The rows of a hash bucket.
+    pub(super) fn rows_in(&self, bucket: u8) -> Vec<Row> {
+        let keys = self.digests.keys(bucket);
+        keys.filter_map(|key| Some((key.to_vec(), self.state.to_row(key)?))).collect()
     }
 
     /// The change that applies the next decree: its rows and its number. The first decree also drops what was staged.

@@ -7,6 +7,9 @@
 //! A ◀── Rows ──── B
 //! A ◀─ Summary ─▶ B       once the rows are durable, at most one per tick
 //! ```
+//!
+//! While decrees keep coming, the digests may never be equal. A still learns that it holds all that B held when it asked:
+//! each bucket has an equal digest, or arrives whole.
 
 use super::rows::{Row, is_decreed};
 use sha2::{Digest, Sha256};
@@ -83,22 +86,23 @@ impl ExchangeSchedule {
     }
 }
 
-/// Packs rows into messages, up to the limit of one exchange.
-pub(super) fn in_messages(rows: impl Iterator<Item = Row>) -> Vec<Vec<Row>> {
-    let mut messages: Vec<Vec<Row>> = Vec::new();
+/// Packs whole buckets into messages, so that they converge one by one if one exchange cannot carry them all.
+pub(super) fn in_messages(buckets: impl Iterator<Item = (u8, Vec<Row>)>) -> Vec<(Vec<u8>, Vec<Row>)> {
+    let mut messages: Vec<(Vec<u8>, Vec<Row>)> = Vec::new();
     let mut bytes = 0;
-    for row in rows {
-        let row_bytes = row.0.len() + row.1.len();
+    for (bucket, rows) in buckets {
+        let added: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
         let count = messages.len();
         match messages.last_mut() {
-            Some(message) if bytes + row_bytes <= CONTROL_MESSAGE_BYTES_MAX => {
-                bytes += row_bytes;
-                message.push(row);
+            Some(message) if bytes + added <= CONTROL_MESSAGE_BYTES_MAX => {
+                bytes += added;
+                message.0.push(bucket);
+                message.1.extend(rows);
             }
             Some(_) if count == CONTROL_MESSAGES_PER_EXCHANGE => break,
             Some(_) | None => {
-                bytes = row_bytes;
-                messages.push(vec![row]);
+                bytes = added;
+                messages.push((vec![bucket], rows));
             }
         }
     }
@@ -157,10 +161,10 @@ impl RowDigests {
         &self.buckets
     }
 
-    /// The buckets that differ from a peer's.
-    pub(super) fn differing(&self, theirs: &[u64]) -> Vec<u8> {
-        let differs = |(bucket, (mine, theirs)): (u8, (&u64, &u64))| (mine != theirs).then_some(bucket);
-        (0..=u8::MAX).zip(self.buckets.iter().zip(theirs)).filter_map(differs).collect()
+    /// The buckets that differ from a peer's, and the others.
+    pub(super) fn compare(&self, theirs: &[u64]) -> (Vec<u8>, Vec<u8>) {
+        (0..=u8::MAX)
+            .partition(|bucket| theirs.get(usize::from(*bucket)) != self.buckets.get(usize::from(*bucket)))
     }
 }
 

@@ -59,7 +59,7 @@ pub use entities::{
 };
 pub use event::{Effect, Event, RequestId};
 pub use merge::{Latest, Lifetime, Merge, Stamp};
-pub use message::{ControlMessage, Envelope};
+pub use message::{BucketsAsOf, ControlMessage, Envelope};
 pub use names::{AdminTokenId, Alias, FreeText, KeyId, NameError, SecretKey};
 pub use new_cluster::{NewCluster, NewClusterError};
 pub use revocation::{Revocation, Revocations};

@@ -37,6 +37,8 @@ pub enum ControlMessage {
         is_broadcast: bool,
         /// The rows in their persisted form.
         rows: Vec<Row>,
+        /// The buckets of which these are all rows, in a reply to [`ControlMessage::Wanted`].
+        whole: Option<BucketsAsOf>,
     },
     /// A decree that was chosen.
     Decided {
@@ -72,9 +74,11 @@ pub enum ControlMessage {
     Buckets {
         /// One per bucket; a list of another length is ignored.
         digests: Vec<u64>,
+        /// Echoed from the summary, if the sender is intact.
+        asked_ms: Option<u64>,
     },
-    /// Asks for the rows of these buckets.
-    Wanted { buckets: Vec<u8> },
+    /// Asks for the rows of these buckets. `asked_ms` is echoed once more.
+    Wanted { buckets: Vec<u8>, asked_ms: Option<u64> },
     /// A Paxos message about the next decree.
     Decree(DecreeMessage),
     /// Asks for the layout, which is public. Replaces a summary if either node has no role.
@@ -94,6 +98,13 @@ pub enum ControlMessage {
         /// The version that its store durably has.
         version: FormatVersion,
     },
+}
+
+/// Hash buckets as an intact node held them after it had received the summary of `asked_ms`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BucketsAsOf {
+    pub buckets: Vec<u8>,
+    pub asked_ms: u64,
 }
 
 impl ControlMessage {

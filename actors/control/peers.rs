@@ -159,7 +159,7 @@ impl KnownPeers {
             let signature = state.layout_signatures.get(number);
             public.layout_signatures.extend(signature.map(|signature| (*number, signature.clone())));
         }
-        Some(ControlMessage::Rows { is_broadcast: true, rows: public.to_rows() })
+        Some(ControlMessage::Rows { is_broadcast: true, rows: public.to_rows(), whole: None })
     }
 
     /// Reduces a message for an untrusted peer to what is public, which may be nothing.
@@ -174,7 +174,7 @@ impl KnownPeers {
         }
         let public = |mut rows: Vec<Row>| {
             rows.retain(|(key, _)| is_public(key));
-            (!rows.is_empty()).then_some(ControlMessage::Rows { is_broadcast: true, rows })
+            (!rows.is_empty()).then_some(ControlMessage::Rows { is_broadcast: true, rows, whole: None })
         };
         let message = match envelope.message {
             ControlMessage::Rows { rows, .. } => public(rows)?,

@@ -1,7 +1,9 @@
 //! Whether a node may serve requests, and the problems that it sees with its peers.
 
 use super::durable::DurableState;
+use super::exchange::BUCKETS;
 use super::limits::START_WITHOUT_PEERS_MS;
+use super::message::BucketsAsOf;
 use super::peers::KnownPeers;
 use crate::layout::Consistency;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,8 +57,10 @@ pub(super) struct StatusTracker {
     may_have_lost_data: bool,
     /// Whether a peer has refused this node as removed since it last agreed with one.
     is_turned_away: bool,
-    /// The uptime at which each peer was last known to hold the same rows.
+    /// For each peer, the latest uptime at which it held nothing that this node lacks.
     agreed_ms: BTreeMap<NodeId, u64>,
+    /// The same for single hash buckets.
+    buckets_agreed_ms: BTreeMap<NodeId, BTreeMap<u8, u64>>,
     clocks_off: BTreeMap<NodeId, i64>,
     foreign: BTreeSet<NodeId>,
     reported: Option<ControlStatus>,
@@ -83,7 +87,17 @@ impl StatusTracker {
         self.is_stale = true;
     }
 
-    /// Records that `peer` held the same rows at `uptime_ms`. A node that already serves reports the later time at
+    /// Records that this node holds what `peer` held in some buckets. Returns the uptime for which that is true of all.
+    pub(super) fn record_buckets(&mut self, peer: NodeId, held: &BucketsAsOf) -> Option<u64> {
+        let agreed_ms = self.buckets_agreed_ms.entry(peer).or_default();
+        for bucket in &held.buckets {
+            let latest = agreed_ms.entry(*bucket).or_default();
+            *latest = held.asked_ms.max(*latest);
+        }
+        agreed_ms.values().min().copied().filter(|_| agreed_ms.len() == BUCKETS)
+    }
+
+    /// Records that this node holds what `peer` held at `uptime_ms`. A node that already serves reports the later time at
     /// its next tick.
     pub(super) fn record_agreement(&mut self, peer: NodeId, uptime_ms: u64) {
         let latest = self.agreed_ms.entry(peer).or_default();
@@ -105,6 +119,7 @@ impl StatusTracker {
     /// Drops all agreements. A node without a role misses changes, so it must agree again before it serves.
     pub(super) fn clear_agreements(&mut self) {
         self.agreed_ms.clear();
+        self.buckets_agreed_ms.clear();
         self.is_stale = true;
     }
 

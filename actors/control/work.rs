@@ -5,7 +5,7 @@ use super::decree::{Decree, DecreeMessage};
 use super::durable::Change;
 use super::event::RequestId;
 use super::merge::Merge;
-use super::message::ControlMessage;
+use super::message::{BucketsAsOf, ControlMessage};
 use super::own_rows::OwnUpdate;
 use super::state::ControlState;
 use std::collections::VecDeque;
@@ -32,8 +32,8 @@ pub(super) enum Action {
 pub(super) enum Job {
     /// Merge rows from peers.
     MergeRows {
-        /// The peers that expect a summary afterwards.
-        senders: Vec<NodeId>,
+        /// The peers that expect a summary afterwards, and the buckets that they sent whole.
+        senders: Vec<(NodeId, Option<BucketsAsOf>)>,
         state: Box<ControlState>,
         /// The cluster that the first sender belonged to.
         cluster: Option<ClusterId>,
@@ -66,7 +66,7 @@ pub(super) enum AfterPersist {
     /// Broadcast the rows.
     Broadcast,
     /// Compare digests with the peers that sent the rows.
-    Compare(Vec<NodeId>),
+    Compare(Vec<(NodeId, Option<BucketsAsOf>)>),
     /// Confirm the decree to its sender and continue with the next one.
     DecreeApplied { decree: Box<Decree>, sender: Option<(NodeId, u64)> },
     /// Reply to a proposer.
@@ -102,6 +102,13 @@ impl DiskQueue {
     pub(super) fn push_for_peer(&mut self, job: Job) {
         if self.waiting.len() < CONTROL_INBOX_MAX {
             self.push(job);
+        }
+    }
+
+    /// Queues rows that this node has asked for. It must not stop serving behind more decrees than its disk can take.
+    pub(super) fn push_first(&mut self, job: Job) {
+        if self.waiting.len() < 2 * CONTROL_INBOX_MAX {
+            self.waiting.push_front(job);
         }
     }
 

@@ -58,8 +58,8 @@ pub fn forge(addr: SocketAddr, secret: &str, bucket: &str) -> Option<Vec<String>
         member.say(&[&[TELL, Subsystem::Control as u8][..], &body].concat());
     };
     let deleted = ControlState { buckets: [(bucket, Lifetime::Deleted)].into(), ..ControlState::default() };
-    tell(&mut member, ControlMessage::Rows { is_broadcast: true, rows: deleted.to_rows() });
-    tell(&mut member, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect() });
+    tell(&mut member, ControlMessage::Rows { is_broadcast: true, rows: deleted.to_rows(), whole: None });
+    tell(&mut member, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect(), asked_ms: None });
     let memory =
         CommitReport { incarnation: IncarnationId { number: 99, id: 1 }, boot: 1, stores: Vec::new() };
     let loss = membership::Message::Incarnation(incarnation::Message::Contradiction(memory)).encode();

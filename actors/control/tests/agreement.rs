@@ -69,13 +69,45 @@ fn an_agreement_counts_although_rows_were_added_since() {
     let (mut node, request) = JoiningNode::new();
     let ControlMessage::Summary { asked_ms, digest, .. } = request else { panic!("{request:?}") };
     let added = ControlState { provisioned: ["news".to_owned()].into(), ..ControlState::default() };
-    node.receive(ControlMessage::Rows { is_broadcast: true, rows: added.to_rows() });
+    node.receive(ControlMessage::Rows { is_broadcast: true, rows: added.to_rows(), whole: None });
     node.step(Event::Persisted);
     assert!(matches!(
         node.receive(ControlMessage::Summary { digest, asked_ms, is_intact: true }),
         Some(ControlMessage::Buckets { .. })
     ));
     node.receive(ControlMessage::Same { asked_ms, is_intact: true });
+    assert_eq!(node.readiness, Readiness::AgreedAt(ASKED_MS));
+}
+
+/// A stream of decrees leaves no moment at which the digests are equal.
+#[test]
+fn differing_buckets_count_as_agreed_once_each_has_arrived_whole_and_is_durable() {
+    let (mut node, request) = JoiningNode::new();
+    let ControlMessage::Summary { digest, asked_ms, .. } = request else { panic!("{request:?}") };
+    let own = node.receive(ControlMessage::Summary { digest: !digest, asked_ms, is_intact: true });
+    let Some(ControlMessage::Buckets { mut digests, .. }) = own else { panic!("{own:?}") };
+    digests[3] ^= 1;
+    digests[4] ^= 1;
+    let wanted = node.receive(ControlMessage::Buckets { digests, asked_ms: Some(asked_ms) });
+    assert_eq!(wanted, Some(ControlMessage::Wanted { buckets: vec![3, 4], asked_ms: Some(asked_ms) }));
+    node.step(Event::Tick { uptime_ms: ASKED_MS + 500 });
+    let reply = |bucket: u8, asked_ms| ControlMessage::Rows {
+        is_broadcast: false,
+        rows: ControlState { provisioned: [bucket.to_string()].into(), ..ControlState::default() }.to_rows(),
+        whole: Some(BucketsAsOf { buckets: vec![bucket], asked_ms }),
+    };
+    // The second reply is to a request from before a restart.
+    for (bucket, asked_ms) in [(5, asked_ms), (4, u64::MAX), (3, asked_ms)] {
+        node.receive(reply(bucket, asked_ms));
+        node.step(Event::Persisted);
+    }
+    node.receive(ControlMessage::Rows {
+        is_broadcast: false,
+        rows: ControlState { provisioned: ["last".to_owned()].into(), ..ControlState::default() }.to_rows(),
+        whole: Some(BucketsAsOf { buckets: vec![4], asked_ms: asked_ms + 250 }),
+    });
+    assert_eq!(node.readiness, Readiness::Joining);
+    node.step(Event::Persisted);
     assert_eq!(node.readiness, Readiness::AgreedAt(ASKED_MS));
 }
 

@@ -174,7 +174,7 @@ impl Cluster {
         let decree = Decree { number, founders: BTreeSet::new(), rows: change.to_rows() };
         let ballot = Ballot { round: 1 << 40, node: from };
         [
-            ControlMessage::Rows { is_broadcast: true, rows: change.to_rows() },
+            ControlMessage::Rows { is_broadcast: true, rows: change.to_rows(), whole: None },
             ControlMessage::Decided { change: None, decree: decree.clone() },
             ControlMessage::Decree(DecreeMessage::Accept { ballot, decree: Box::new(decree) }),
         ]
@@ -187,7 +187,7 @@ impl Cluster {
         let mut change = ControlState::default();
         if self.strangers.contains(&from) {
             change.admin_tokens.insert(FORGED_TOKEN, Lifetime::Deleted);
-            self.forge(from, to, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect() });
+            self.forge(from, to, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect(), asked_ms: None });
         } else {
             let name = alias(&format!("name-{}", self.random.random_range(0..4)));
             change

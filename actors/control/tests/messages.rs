@@ -22,15 +22,19 @@ fn check(message: ControlMessage, expected: &str) {
 #[test]
 fn the_bytes_of_messages_never_change() {
     let rows = vec![(vec![1, 2], vec![3]), (vec![4], vec![])];
-    check(ControlMessage::Rows { is_broadcast: true, rows }, "00 01 02 02 0102 01 03 01 04 00");
+    let whole = Some(BucketsAsOf { buckets: vec![255], asked_ms: 7 });
+    check(
+        ControlMessage::Rows { is_broadcast: true, rows, whole },
+        "00 01 02 02 0102 01 03 01 04 00 01 01ff 07",
+    );
     let decree = Decree { number: 2, founders: [NODE].into(), rows: vec![(vec![1], vec![3])] };
     let content = format!("02 01 {} 01 01 01 01 03", "aa".repeat(32));
     check(ControlMessage::Decided { change: Some(300), decree }, &format!("01 01 ac02 {content}"));
     check(ControlMessage::Held { change: 300 }, "02 ac02");
     check(ControlMessage::Summary { digest: 5, asked_ms: 300, is_intact: true }, "03 05 ac02 01");
     check(ControlMessage::Same { asked_ms: 300, is_intact: false }, "04 ac02 00");
-    check(ControlMessage::Buckets { digests: vec![1, 300] }, "05 02 01 ac02");
-    check(ControlMessage::Wanted { buckets: vec![1, 255] }, "06 02 01 ff");
+    check(ControlMessage::Buckets { digests: vec![1, 300], asked_ms: Some(7) }, "05 02 01 ac02 01 07");
+    check(ControlMessage::Wanted { buckets: vec![1, 255], asked_ms: None }, "06 02 01 ff 00");
     check(ControlMessage::LayoutWanted { after: 300 }, "08 ac02");
     check(ControlMessage::StoreRaised { version: FormatVersion(12) }, "0a 0c");
     check(

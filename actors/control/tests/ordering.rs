@@ -164,7 +164,7 @@ fn rows_of_a_peer_begin_one_exchange_a_tick_however_many_messages_they_fill() {
     let cluster = snapshot.cluster;
     core.step(NOW, Event::Link { peer, is_up: true });
     let take_rows = |core: &mut ControlCore| {
-        let message = ControlMessage::Rows { is_broadcast: false, rows: Vec::new() };
+        let message = ControlMessage::Rows { is_broadcast: false, rows: Vec::new(), whole: None };
         let envelope = Envelope { cluster, decided: 0, decreed: 0, wall_ms: NOW.0, message };
         effect_names(core.step(NOW, Event::Received { from: peer, envelope }))
     };

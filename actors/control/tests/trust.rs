@@ -77,7 +77,11 @@ fn a_node_cannot_give_itself_a_role() {
         let mut offered =
             ControlState { layouts: [(2, Arc::clone(&next))].into(), ..ControlState::default() };
         offered.layout_signatures.extend(signature.map(|signature| (2, signature)));
-        cluster.forge(forger, first, ControlMessage::Rows { is_broadcast: true, rows: offered.to_rows() });
+        cluster.forge(
+            forger,
+            first,
+            ControlMessage::Rows { is_broadcast: true, rows: offered.to_rows(), whole: None },
+        );
         cluster.rest(1);
         cluster.state(first).current_layout().number
     });

@@ -98,7 +98,7 @@ fn a_proposer_recognises_its_decree_in_rows_that_come_by_gossip() {
     let mut voter = Voter::new();
     voter.command(photos()).granted_by(&[1], "Prepare");
     let DecreeMessage::Accept { decree, .. } = voter.request("Accept") else { panic!() };
-    voter.receive(2, ControlMessage::Rows { is_broadcast: true, rows: decree.rows });
+    voter.receive(2, ControlMessage::Rows { is_broadcast: true, rows: decree.rows, whole: None });
     assert_eq!(voter.peer_has_decided(2).told("Decided"), [1, 2]);
 }
 
@@ -131,7 +131,9 @@ fn equal_rows_raise_the_count_of_decrees_with_one_write_and_never_lower_it() {
 #[test]
 fn messages_beyond_the_inbox_and_digests_of_a_wrong_length_are_dropped() {
     let mut voter = Voter::new();
-    assert!(voter.receive(1, ControlMessage::Buckets { digests: vec![1] }).effects.is_empty());
+    assert!(
+        voter.receive(1, ControlMessage::Buckets { digests: vec![1], asked_ms: None }).effects.is_empty()
+    );
     let envelope = voter.hold_disk().envelope(decided(0, &ControlState::default()));
     (0..=CONTROL_INBOX_MAX)
         .for_each(|_| _ = voter.step(Event::Received { from: node(1), envelope: envelope.clone() }));

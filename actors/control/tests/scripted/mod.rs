@@ -57,7 +57,7 @@ fn staged(number: u8) -> ControlState {
 }
 
 fn gossip(state: &ControlState) -> ControlMessage {
-    ControlMessage::Rows { is_broadcast: true, rows: state.to_rows() }
+    ControlMessage::Rows { is_broadcast: true, rows: state.to_rows(), whole: None }
 }
 
 fn decree(number: u64, state: &ControlState) -> Decree {

@@ -2,6 +2,7 @@
 
 mod batches;
 mod conditional;
+mod decrees;
 mod deleted_runs;
 mod expiries;
 mod hangs;
