@@ -824,12 +824,22 @@ pub const FREE_SPACE_DIVISOR: u64 = 8;
 /// The bytes of tombstones that a quota of items alone allows for each item.
 pub const QUOTA_TOMBSTONE_BYTES: u64 = 256;
 
-/// How long a key's archive keeps a revocation, in milliseconds: the longest life of a presigned URL. Older credentials are
-/// refused if a later revocation has left the control plane.
-pub const REVOCATION_ARCHIVE_MS: u64 = 7 * 86_400_000;
+/// The bytes that the revocations of an access key may take, or its own limit of stored bytes if it has one. That is about
+/// four million prefixes. Beyond it: 403, except for an operator.
+pub const REVOCATION_BYTES_DEFAULT: u64 = 1 << 30;
 
-/// The quota of a key's archive, for about four million prefixes. Beyond it, revocations are not archived.
-pub const REVOCATION_ARCHIVE_BYTES_MAX: u64 = 1 << 30;
+/// The least that they may take, however small that limit is.
+pub const REVOCATION_BYTES_MIN: u64 = 1 << 20;
+
+/// How often a node reads the revocations of the users whose requests are under way. Two reads may fail within
+/// [`CUT_OFF_AFTER_MS`].
+pub const REVOCATION_REFRESH_MS: u64 = CUT_OFF_AFTER_MS / 4;
+
+/// How many of these reads run at once.
+pub const REVOCATION_READS_MAX: usize = 1024;
+
+/// After so many new users, a node forgets the revocations of those without a request, and reads them again when needed.
+pub const REVOCATION_USERS_MAX: usize = 1 << 15;
 
 /// The largest partitions that a count names.
 pub const LARGEST_PARTITIONS_MAX: usize = 20;

@@ -336,6 +336,10 @@ mutations! {
     PageReturnedBeforeTheRepair,
     /// A page of a range is repaired only in the layout version that is read.
     PageNotSentToTheNextVersion,
+    /// A node relies on a user's revocations however long ago it has read them.
+    StaleRevocationsTrusted,
+    /// A read of a user's revocations replaces those that the node has learned of meanwhile.
+    RevocationsReplacedByRead,
     /// A node hides values by its own clock instead of the cluster's time.
     HiddenByOwnClock,
     /// A time to live counts from the clock of the node that receives the write.

@@ -5,7 +5,6 @@ use super::entities::{LimitChanges, Limits, Quotas};
 use super::limits::TOKEN_CREATORS_MAX;
 use super::merge::Stamp;
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
-use super::revocation::Revocation;
 use super::snapshot::Permissions;
 use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};
 use std::collections::BTreeSet;
@@ -131,11 +130,11 @@ pub enum Command {
         may_create_buckets: Option<bool>,
         limits: LimitChanges,
     },
-    /// Revokes temporary credentials. No command undoes it.
-    Revoke {
-        /// The access key that they were derived from.
-        key: KeyId,
-        revocations: Vec<Revocation>,
+    /// Revokes all temporary credentials that were issued up to a time, because users' revocations may be lost.
+    RevokeAll {
+        /// `None` for every key. That spreads by gossip, because a node that lost data may have no majority.
+        key: Option<KeyId>,
+        up_to_ms: u64,
     },
     /// Deletes an access key; its id cannot be used again.
     DeleteKey {

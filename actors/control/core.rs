@@ -3,7 +3,7 @@
 //! Each concern has a state machine of its own, in the file that its field below leads to. This file connects them: it
 //! passes each event, message and job to the part that it concerns, and carries out the [`Action`]s that come back.
 
-use super::command::ControlError;
+use super::command::{Command, ControlError};
 use super::confirmations::Confirmations;
 use super::decree::{Acceptor, Decree, DecreeMessage};
 use super::durable::{Change, DurableState};
@@ -123,6 +123,10 @@ impl ControlCore {
                 self.start(has_peers);
             }
             Event::PeersAreSelf => self.join_alone(),
+            Event::Command { request, command: Command::RevokeAll { key: None, up_to_ms } } => {
+                let delta = Box::new(ControlState::revoking(None, up_to_ms));
+                self.queue.push(Job::Stage { delta, request });
+            }
             Event::Command { request, command } => {
                 let actions = self.proposals.submit(Some(request), command, self.uptime_ms);
                 self.carry_out(actions);

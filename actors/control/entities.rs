@@ -142,7 +142,7 @@ impl Limits {
     }
 }
 
-/// An access key. Its bucket permissions, limits and revocations are separate rows.
+/// An access key. Its bucket permissions and limits are separate rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyState {
     /// The secret that signs its requests.

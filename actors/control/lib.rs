@@ -62,7 +62,7 @@ pub use merge::{Latest, Lifetime, Merge, Stamp};
 pub use message::{BucketsAsOf, ControlMessage, Envelope};
 pub use names::{AdminTokenId, Alias, FreeText, KeyId, NameError, SecretKey};
 pub use new_cluster::{NewCluster, NewClusterError};
-pub use revocation::{Revocation, Revocations};
+pub use revocation::Revocation;
 pub use rows::{Row, RowError};
 pub use snapshot::{
     AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket, Permissions, Prefixes, Trusted,

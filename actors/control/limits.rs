@@ -33,11 +33,6 @@ pub(crate) const SECRET_CHARS_MAX: usize = 256;
 /// The longest chain of existing admin tokens above a new one. Each token stores its chain. Beyond it: 400.
 pub(crate) const TOKEN_CREATORS_MAX: usize = 64;
 
-/// The most prefixes of one key whose revocations every node holds in memory. Beyond it, the oldest is left to the key's
-/// archive. One that is not archived then applies to all of the key's temporary credentials. Times in the future can
-/// double it.
-pub(crate) const KEY_REVOCATIONS_MAX: u16 = 10_000;
-
 /// How long a node that has started waits for its peers before it serves by its own rows, in the modes that allow that.
 /// Meanwhile: 503. It is no timeout: a node whose peers answer later accepts revoked keys until they do. It ends before the
 /// K2V port opens.

@@ -2,7 +2,7 @@
 
 use super::actor::{StartError, write_rows};
 use super::decree::Acceptor;
-use super::merge::Stamp;
+use super::merge::{Merge, Stamp};
 use super::rows::{DecreePosition, Row, acceptor_row, is_local, position_row, read_position};
 use super::state::ControlState;
 use crate::layout::{AssignmentError, LayoutId, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
@@ -14,8 +14,8 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_store::lane::LaneHandle;
 
-/// A planned single-node cluster. Buckets, aliases, keys, grants and tokens are kept, and the layout names only this
-/// node.
+/// A planned single-node cluster. Buckets, aliases, keys, grants and tokens are kept, temporary credentials are
+/// revoked, and the layout names only this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewCluster {
     /// The node's current layout version, or 0 if it has none.
@@ -25,7 +25,7 @@ pub struct NewCluster {
     /// The number of shards that the version gives this node. The new cluster has no data of the other shards.
     pub shards_held: usize,
     /// The rows to write in one transaction.
-    rows: Vec<Row>,
+    pub(super) rows: Vec<Row>,
 }
 
 /// Why no new cluster can be made.
@@ -54,7 +54,7 @@ impl NewCluster {
         let layout = alone(node, role, current.number + 1, stamp)?;
         let position =
             DecreePosition { cluster: Some(ClusterId(layout.id().0)), decided: position.decided + 1 };
-        let after = ControlState {
+        let mut after = ControlState {
             electorate: layout.number,
             layouts: [(layout.number, Arc::new(layout))].into(),
             layout_signatures: Default::default(),
@@ -65,6 +65,7 @@ impl NewCluster {
             skipped: Default::default(),
             ..state
         };
+        after.merge_with(&ControlState::revoking(None, now.0));
         let mut written = after.to_rows();
         let keys: BTreeSet<&[u8]> = written.iter().map(|(key, _)| key.as_slice()).collect();
         let dropped = rows.iter().filter(|(key, _)| !is_local(key) && !keys.contains(key.as_slice()));

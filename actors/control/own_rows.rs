@@ -99,6 +99,11 @@ impl OwnRows {
     ) {
         let current = durable.state().incarnations.get(&durable.node());
         let stamp = clock.next_stamp(durable.state());
+        let is_new_store = current.is_some_and(|current| *current.get() != self.incarnation);
+        if is_new_store && durable.layout().holds_any_alone(durable.node()) {
+            // The users' revocations in these shards are gone.
+            delta.revoked_up_to_ms.insert(None, stamp.time_ms);
+        }
         delta.incarnations.insert(durable.node(), Latest::after(current, stamp, self.incarnation));
     }
 }

@@ -24,7 +24,7 @@
 //! 15 ‖ 01 ‖ postcard of Imported     empty: marks a key or a bucket as imported
 //! 16                                 the import revision u64
 //! 17 ‖ key id                        Latest<Limits>
-//! 18 ‖ key id ‖ slot u16 BE          Latest<Revocation>
+//! 18 ‖ (00 | 01 ‖ key id)            u64: all temporary credentials of every key, or of this one, are revoked up to this time
 //! 19                                 ClusterFormat; missing while both versions are the first
 //! 80                                 Acceptor: local, never sent
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
@@ -85,7 +85,7 @@ const WITHDRAWN: u8 = 20;
 const IMPORTED: u8 = 21;
 const IMPORT_REVISION: u8 = 22;
 const KEY_LIMITS: u8 = 23;
-const REVOCATION: u8 = 24;
+const REVOKED_UP_TO: u8 = 24;
 const CLUSTER_FORMAT: u8 = 25;
 
 /// The last kind that this version knows.
@@ -113,7 +113,7 @@ pub(super) fn is_local(key: &[u8]) -> bool {
 
 /// Whether only decrees write a row. Nodes write the other rows themselves and spread them by gossip.
 pub(super) fn is_decreed(key: &[u8]) -> bool {
-    !matches!(key.first(), None | Some(&(CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL..)))
+    !matches!(key, [] | [CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL.., ..] | [REVOKED_UP_TO, 0])
 }
 
 /// Whether nodes without a role may see a row: the layout, the progress of its changes, and the format version.
@@ -153,9 +153,7 @@ impl ControlState {
         keys.extend(self.global_aliases.keys().map(|alias| key(GLOBAL_ALIAS, &[alias.as_str().as_bytes()])));
         keys.extend(self.keys.keys().map(|id| key(KEY, &[&key_id(id)])));
         keys.extend(self.key_limits.keys().map(|id| key(KEY_LIMITS, &[&key_id(id)])));
-        keys.extend(
-            self.revocations.keys().map(|(id, slot)| key(REVOCATION, &[&key_id(id), &slot.to_be_bytes()])),
-        );
+        keys.extend(self.revoked_up_to_ms.keys().map(|id| key(REVOKED_UP_TO, &[&key_id(id)])));
         let local = self.local_aliases.keys();
         keys.extend(local.map(|(id, alias)| key(LOCAL_ALIAS, &[&key_id(id), alias.as_str().as_bytes()])));
         keys.extend(self.permissions.keys().map(|(id, bucket)| key(PERMISSION, &[&key_id(id), &bucket.0])));
@@ -198,7 +196,7 @@ impl ControlState {
                 self.permissions.get(&(key, BucketId(fixed(rest)?))).map(value)
             }
             KEY_LIMITS => self.key_limits.get(&read::<KeyId>(id)?).map(value),
-            REVOCATION => self.revocations.get(&slot(id)?).map(value),
+            REVOKED_UP_TO => self.revoked_up_to_ms.get(&read::<Option<KeyId>>(id)?).map(value),
             ADMIN_TOKEN => self.admin_tokens.get(&AdminTokenId(fixed(id)?)).map(value),
             LAYOUT => {
                 self.layouts.get(&u64::from_be_bytes(fixed(id)?)).map(|version| value(version.as_ref()))
@@ -275,7 +273,7 @@ impl ControlState {
                 self.permissions.insert((key, BucketId(fixed(rest)?)), read(body)?);
             }
             KEY_LIMITS => _ = self.key_limits.insert(read::<KeyId>(id)?, read(body)?),
-            REVOCATION => _ = self.revocations.insert(slot(id)?, read(body)?),
+            REVOKED_UP_TO => _ = self.revoked_up_to_ms.insert(read(id)?, read(body)?),
             ADMIN_TOKEN => _ = self.admin_tokens.insert(AdminTokenId(fixed(id)?), read(body)?),
             LAYOUT => return self.read_layout(id, body),
             LAYOUT_SIGNATURE => {
@@ -365,7 +363,7 @@ fn key(kind: u8, id: &[&[u8]]) -> Vec<u8> {
     std::iter::once(kind).chain(id.iter().flat_map(|part| part.iter().copied())).collect()
 }
 
-fn key_id(id: &KeyId) -> Vec<u8> {
+fn key_id(id: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(id).expect("a vector takes every byte")
 }
 
@@ -383,11 +381,6 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
 
 fn fixed<const N: usize>(id: &[u8]) -> Option<[u8; N]> {
     id.try_into().ok()
-}
-
-fn slot(id: &[u8]) -> Option<(KeyId, u16)> {
-    let (key, slot) = postcard::take_from_bytes::<KeyId>(id).ok()?;
-    Some((key, u16::from_be_bytes(fixed(slot)?)))
 }
 
 fn alias(id: &[u8]) -> Option<Alias> {

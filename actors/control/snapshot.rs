@@ -6,7 +6,6 @@ use super::cors::CorsRule;
 use super::entities::{BucketNames, ClusterFormat, Imported, Limits, Quotas};
 use super::merge::{Lifetime, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
-use super::revocation::{Revocation, Revocations};
 use super::state::ControlState;
 use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
 use foldhash::{HashMap, HashMapExt};
@@ -66,22 +65,6 @@ impl Bucket {
     pub fn name(&self) -> String {
         self.global_aliases.first().map_or_else(|| self.id.to_string(), ToString::to_string)
     }
-
-    /// The revocation of the credentials that `key` has issued for this bucket and `prefix`, up to `up_to_ms`.
-    pub fn revocation(&self, key: KeyId, prefix: Option<PartitionKey>, up_to_ms: u64) -> Revocation {
-        let local = self.local_aliases.iter().filter(|(owner, _)| *owner == key).map(|(_, alias)| alias);
-        let aliases = local.chain(&self.global_aliases).cloned().collect();
-        Revocation {
-            prefix,
-            bucket: self.id,
-            aliases,
-            up_to_ms,
-            displaced_ms: None,
-            archived_ms: None,
-            is_archived: false,
-            serial: 0,
-        }
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -115,8 +98,8 @@ pub struct AccessKey {
     pub may_create_buckets: bool,
     /// The limits of the key and its temporary credentials together.
     pub limits: Limits,
-    /// Which of its temporary credentials are revoked.
-    pub revocations: Revocations,
+    /// All of its temporary credentials that were issued up to this time are revoked.
+    pub revoked_up_to_ms: Option<u64>,
     permissions: HashMap<BucketId, (Permissions, Prefixes)>,
     local_aliases: HashMap<String, BucketId>,
 }
@@ -405,7 +388,11 @@ fn live_keys(state: &ControlState) -> HashMap<KeyId, AccessKey> {
             expires_ms: *key.expires_ms.get(),
             may_create_buckets: *key.may_create_buckets.get(),
             limits: state.limits_of(id),
-            revocations: state.revocations_of(id).cloned().collect(),
+            revoked_up_to_ms: state
+                .revoked_up_to_ms
+                .get(&Some(id))
+                .max(state.revoked_up_to_ms.get(&None))
+                .copied(),
             permissions: HashMap::new(),
             local_aliases: HashMap::new(),
         };

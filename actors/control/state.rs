@@ -5,7 +5,6 @@ use super::entities::{
 use super::layout::LayoutVersion;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias, KeyId};
-use super::revocation::Revocation;
 use crate::layout::{Incarnation, Layout, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker};
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
@@ -30,8 +29,8 @@ pub struct ControlState {
     pub keys: BTreeMap<KeyId, Lifetime<KeyState>>,
     /// Limits, by access key.
     pub key_limits: BTreeMap<KeyId, Latest<Limits>>,
-    /// Revocations of temporary credentials, by access key and slot.
-    pub revocations: BTreeMap<(KeyId, u16), Latest<Revocation>>,
+    /// See [`Command::RevokeAll`](super::Command::RevokeAll).
+    pub revoked_up_to_ms: BTreeMap<Option<KeyId>, u64>,
     /// Aliases that are valid for one key only.
     pub local_aliases: BTreeMap<(KeyId, Alias), Latest<Option<BucketId>>>,
     pub permissions: BTreeMap<(KeyId, BucketId), PermissionState>,
@@ -81,6 +80,12 @@ impl Merge for LayoutSignature {
     }
 }
 
+impl Merge for u64 {
+    fn merge_with(&mut self, other: &u64) {
+        *self = (*self).max(*other);
+    }
+}
+
 impl Merge for Tracker {
     fn merge_with(&mut self, other: &Tracker) {
         self.join(other);
@@ -102,7 +107,7 @@ impl Merge for ControlState {
         self.global_aliases.merge_with(&other.global_aliases);
         self.keys.merge_with(&other.keys);
         self.key_limits.merge_with(&other.key_limits);
-        self.revocations.merge_with(&other.revocations);
+        self.revoked_up_to_ms.merge_with(&other.revoked_up_to_ms);
         self.local_aliases.merge_with(&other.local_aliases);
         self.permissions.merge_with(&other.permissions);
         self.admin_tokens.merge_with(&other.admin_tokens);
@@ -123,6 +128,10 @@ impl Merge for ControlState {
 }
 
 impl ControlState {
+    pub(super) fn revoking(key: Option<KeyId>, up_to_ms: u64) -> ControlState {
+        ControlState { revoked_up_to_ms: [(key, up_to_ms)].into(), ..ControlState::default() }
+    }
+
     /// The versions of `offered` that provably follow this state's newest one, with their signatures. A signer needs a
     /// role in some version from `oldest_trusted` on.
     pub(super) fn proven_layouts(
@@ -167,7 +176,7 @@ impl ControlState {
             global_aliases: gained(&self.global_aliases, &other.global_aliases),
             keys: gained(&self.keys, &other.keys),
             key_limits: gained(&self.key_limits, &other.key_limits),
-            revocations: gained(&self.revocations, &other.revocations),
+            revoked_up_to_ms: gained(&self.revoked_up_to_ms, &other.revoked_up_to_ms),
             local_aliases: gained(&self.local_aliases, &other.local_aliases),
             permissions: gained(&self.permissions, &other.permissions),
             admin_tokens: gained(&self.admin_tokens, &other.admin_tokens),
@@ -260,7 +269,6 @@ impl ControlState {
         let quotas = self.quotas.values().map(Latest::stamp);
         let stamps = secret.chain(buckets).chain(global).chain(local).chain(keys).chain(permissions);
         let stamps = stamps.chain(tokens).chain(roles).chain(parameters).chain(incarnations).chain(closing);
-        let stamps = stamps.chain(self.revocations.values().map(Latest::stamp));
         let stamps = stamps.chain(self.key_limits.values().map(Latest::stamp));
         stamps.chain(quotas).chain(self.withdrawn.iter().map(Latest::stamp))
     }

@@ -38,7 +38,7 @@ pub(super) enum Job {
         /// The cluster that the first sender belonged to.
         cluster: Option<ClusterId>,
     },
-    /// Persist staged roles before the first layout, when there are no voters.
+    /// Persist a command's change that needs no decree, such as staged roles before the first layout.
     Stage { delta: Box<ControlState>, request: RequestId },
     /// Persist a chosen decree. `sender` is a peer that waits for a confirmation, with its change number.
     ApplyDecree { decree: Box<Decree>, sender: Option<(NodeId, u64)> },

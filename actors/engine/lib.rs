@@ -125,6 +125,7 @@ impl Engine {
         let mut rng = StdRng::from_seed(settings.seed);
         let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
         let EngineStores { store, lane, positions, incarnation } = stores;
+        data_loss::revoke_after_restore(node, &control, settings.limits.restored_at_ms).await;
         let quotas = QuotaTracker::new(node, control.clone(), Arc::clone(&store));
         let parts = ShardParts {
             node,
@@ -161,6 +162,7 @@ impl Engine {
             tombstones::start(CollectorParts { node, shards: shards.clone(), layout, delay }, thread);
         thread.spawn(keep_purging(shards.clone()));
         actix_rt::spawn(row_check::verify_all_shards(shards.clone()));
+        actix_rt::spawn(replicas.clone().keep_revocations_fresh());
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 
         let roles = control.clone();

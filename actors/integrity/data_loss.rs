@@ -12,7 +12,7 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::whole_file;
 use troupe_control as control;
 use troupe_control::layout::Layout;
-use troupe_control::{Control, ControlSnapshot};
+use troupe_control::{Command, Control, ControlError, ControlSnapshot};
 use troupe_membership::Message;
 use troupe_membership::incarnation::actor::{CommitPositions, IncarnationParts, OpenedIncarnation};
 use troupe_membership::incarnation::{DataState, IncarnationHandle, LocalShards};
@@ -47,6 +47,16 @@ pub fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) 
 pub fn may_read(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
     let may_vote = may_vote(node, control.clone(), incarnation.clone());
     Arc::new(move |shard| may_vote(shard) || reads_unverified(&control, &incarnation))
+}
+
+/// Revokes the credentials from before a [restore](last_restore_ms) of shards that have no other replica.
+pub async fn revoke_after_restore(node: NodeId, control: &Control, up_to_ms: u64) {
+    if up_to_ms > 0
+        && control.snapshot().layout.holds_any_alone(node)
+        && let Err(error) = control.change(Command::RevokeAll { key: None, up_to_ms }).await
+    {
+        log::error!("revoked temporary credentials may work again until the next start: {error}");
+    }
 }
 
 fn reads_unverified(control: &Control, incarnation: &IncarnationHandle) -> bool {
@@ -89,9 +99,17 @@ impl DataLossStatus {
     }
 
     /// Lets the shards and the control plane vote again, because an operator has accepted the possible loss.
-    pub async fn accept(&self) {
+    ///
+    /// # Errors
+    /// The revocation of all temporary credentials, which comes first, was not stored.
+    pub async fn accept(&self) -> Result<(), ControlError> {
+        if self.control.snapshot().layout.is_assigned() {
+            let up_to_ms = self.shards.time().now().latest.0;
+            self.control.change(Command::RevokeAll { key: None, up_to_ms }).await?;
+        }
         self.incarnation.trust().await;
         self.control.accept_lost_promises().await;
+        Ok(())
     }
 
     /// Starts verification. Returns the task that keeps it up to date.

@@ -5,10 +5,11 @@
 
 pub mod quota;
 mod replicas;
-pub mod revocation_archive;
+mod revocations;
 mod service;
 mod totals;
 
 pub use replicas::{ReplaceRowError, Replicas};
+pub use revocations::UserRevocations;
 pub use service::ReplicaService;
 pub use totals::{CollectedTotals, RangeTotals};

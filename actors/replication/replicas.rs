@@ -1,6 +1,7 @@
 //! The entry point for all reads and writes.
 
 use crate::quota::{CallerQuotas, QuotaReservation, QuotaScope, QuotaScopes, WriteDemand};
+use crate::revocations::RevocationCache;
 use crate::service::ReplicaService;
 use crate::totals::{self, CollectedTotals, RangeTotals};
 use futures_util::future::join_all;
@@ -45,6 +46,7 @@ struct Operations {
     transactions: Arc<Transactions>,
     watched_buckets: WatchedBuckets,
     quotas: QuotaScopes,
+    revocations: Arc<RevocationCache>,
 }
 
 impl Replicas {
@@ -61,9 +63,11 @@ impl Replicas {
     ) -> (Replicas, ReplicaService) {
         let router = Arc::new(Router::new(node, shards, peers, layouts));
         let transactions = Arc::new(Transactions::start(Arc::clone(&router)));
-        let service = ReplicaService::new(Arc::clone(&router), Arc::clone(&transactions));
+        let revocations = Arc::default();
+        let service =
+            ReplicaService::new(Arc::clone(&router), Arc::clone(&transactions), Arc::clone(&revocations));
         let (watched_buckets, quotas) = Default::default();
-        let operations = Arc::new(Operations { router, transactions, watched_buckets, quotas });
+        let operations = Arc::new(Operations { router, transactions, watched_buckets, quotas, revocations });
         (Replicas { operations, repair_time: RepairTime::BeforeAnswer, quota: None }, service)
     }
 
@@ -477,7 +481,11 @@ impl Replicas {
         Writer { router: self.router(), quota: self.quota.as_deref().copied() }
     }
 
-    fn router(&self) -> &Arc<Router> {
+    pub(crate) fn revocation_cache(&self) -> &RevocationCache {
+        &self.operations.revocations
+    }
+
+    pub(crate) fn router(&self) -> &Arc<Router> {
         &self.operations.router
     }
 }

@@ -1,5 +1,6 @@
 //! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions through the shards.
 
+use crate::revocations::RevocationCache;
 use crate::totals;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
@@ -44,13 +45,20 @@ pub struct ReplicaService {
 struct Inner {
     router: Arc<Router>,
     transactions: Arc<Transactions>,
+    revocations: Arc<RevocationCache>,
     /// The tasks that signal commits to other nodes, by node and subscription number.
     subscribers: Mutex<BTreeMap<(NodeId, u64), AbortHandle>>,
 }
 
 impl ReplicaService {
-    pub(super) fn new(router: Arc<Router>, transactions: Arc<Transactions>) -> ReplicaService {
-        ReplicaService { inner: Arc::new(Inner { router, transactions, subscribers: Mutex::default() }) }
+    pub(super) fn new(
+        router: Arc<Router>,
+        transactions: Arc<Transactions>,
+        revocations: Arc<RevocationCache>,
+    ) -> ReplicaService {
+        ReplicaService {
+            inner: Arc::new(Inner { router, transactions, revocations, subscribers: Mutex::default() }),
+        }
     }
 }
 
@@ -69,6 +77,7 @@ impl PeerService for ReplicaService {
                 self.inner.subscribers().remove(&(from, poll)).as_ref().map(AbortHandle::abort);
             }
             Ok(Message::Withdraw { call }) => self.inner.router.calls().withdraw(from, call),
+            Ok(Message::Revoked(revocation)) => self.inner.revocations.learn(*revocation),
             Ok(message) => log::debug!("{from} sent a request as a one-way message: {message:?}"),
             Err(error) => log::debug!("cannot decode a one-way message from {from}: {error}"),
         }
@@ -220,9 +229,10 @@ impl Inner {
                 }
                 self.router.calls().serve(async { Vec::new() }).await
             }
-            Message::Withdraw { .. } | Message::Unsubscribe { .. } | Message::Signal { .. } => {
-                Err(Refusal::NotServed)
-            }
+            Message::Withdraw { .. }
+            | Message::Revoked(_)
+            | Message::Unsubscribe { .. }
+            | Message::Signal { .. } => Err(Refusal::NotServed),
         }
     }
 

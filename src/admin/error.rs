@@ -8,6 +8,7 @@ use troupe_base::ids::BucketId;
 use troupe_base::request_context::current_correlation_id;
 use troupe_control::{ControlError, NameError};
 use troupe_quorum::ReadError;
+use troupe_shard::WriteError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {
@@ -89,6 +90,8 @@ pub(super) enum AdminError {
     Method { endpoint: &'static str, method: String },
     #[error(transparent)]
     Replicas(#[from] ReadError),
+    #[error(transparent)]
+    Write(#[from] WriteError),
 }
 
 impl AdminError {
@@ -131,7 +134,9 @@ impl AdminError {
             AdminError::NotOffered { .. } => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             AdminError::UnknownEndpoint => (StatusCode::NOT_FOUND, "InvalidRequest"),
             AdminError::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "InvalidRequest"),
-            AdminError::Replicas(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
+            AdminError::Replicas(_) | AdminError::Write(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
+            }
         }
     }
 

@@ -13,11 +13,12 @@ use troupe_base::clock::WallMs;
 use troupe_base::format::FormatRange;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_config::PublicEndpoints;
-use troupe_control::AccessKey;
 use troupe_control::layout::LayoutParameters;
+use troupe_control::{AccessKey, ControlError, Revocation};
 use troupe_gateway::metrics::Exposition;
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::OutcomePool;
+use troupe_shard::WriteError;
 use troupe_transport::{DiskState, Goodbye, PeerAddr};
 
 /// The state of this node, and the commands to it. The state is reported even while its disk hangs. Errors are
@@ -48,7 +49,7 @@ pub trait RunningNode: Send + Sync + 'static {
     fn disk_reads(&self) -> DiskReadsResp;
 
     /// Lets the node take part in quorums again, regardless of the data that it lost. Returns why it was excluded.
-    fn accept_data_loss(&self) -> BoxFuture<'_, Option<String>>;
+    fn accept_data_loss(&self) -> BoxFuture<'_, Result<Option<String>, ControlError>>;
 
     /// Blocks until the snapshot is durable, and returns its path.
     fn take_snapshot(&self) -> Result<String, String>;
@@ -95,6 +96,9 @@ pub trait StoredData: Send + Sync + 'static {
 
     /// The bytes of a pool's stored outcomes, at the nodes that respond.
     fn outcome_bytes(&self, pool: OutcomePool) -> LocalBoxFuture<'_, u64>;
+
+    /// Stores a revocation, whatever its key's revocations take already.
+    fn revoke(&self, revocation: Revocation) -> LocalBoxFuture<'_, Result<(), WriteError>>;
 
     /// Answers a request of `troupe backup`.
     fn serve_backup<'a>(

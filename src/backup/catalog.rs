@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_control::{
-    AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, Permissions, Prefixes, Quotas, Revocation,
+    AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, Permissions, Prefixes, Quotas,
 };
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -47,7 +47,6 @@ pub(crate) struct KeyEntry {
     /// Whether a Garage manages it, and so can revoke it.
     pub(crate) is_imported: bool,
     pub(crate) limits: Limits,
-    pub(crate) revocations: Vec<Revocation>,
 }
 
 impl Catalog {
@@ -60,13 +59,6 @@ impl Catalog {
             may_create_buckets: key.may_create_buckets,
             is_imported: control.imported.contains(&Imported::Key(key.id)),
             limits: key.limits,
-            revocations: key
-                .revocations
-                .as_slice()
-                .iter()
-                .cloned()
-                .map(Revocation::without_archive)
-                .collect(),
         };
         Catalog {
             buckets: control.buckets().into_iter().map(|bucket| BucketEntry::of(control, bucket)).collect(),
@@ -93,8 +85,6 @@ impl Catalog {
             key.expires_ms = later.expiry_before(key.expires_ms).or(key.expires_ms);
             key.may_create_buckets &= later.may_create_buckets;
             key.is_imported |= later.is_imported;
-            // A key's revocations only ever refuse more.
-            key.revocations.clone_from(&later.revocations);
             true
         });
     }
@@ -143,14 +133,6 @@ fn narrow(prefix: &mut Option<PartitionKey>, other: Option<&PartitionKey>) -> bo
 }
 
 impl KeyEntry {
-    /// Whether it has a restriction that `troupe key import` does not give it.
-    pub(crate) fn is_restricted(&self) -> bool {
-        self.expires_ms.is_some()
-            || self.is_imported
-            || self.limits != Limits::default()
-            || !self.revocations.is_empty()
-    }
-
     /// Its expiry, if that is earlier than `other_ms`, where `None` is never.
     pub(crate) fn expiry_before(&self, other_ms: Option<u64>) -> Option<u64> {
         self.expires_ms.filter(|own_ms| other_ms.is_none_or(|other_ms| *own_ms < other_ms))

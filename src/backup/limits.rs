@@ -138,6 +138,3 @@ pub(crate) const LATE_LAG: Duration = Duration::from_secs(120);
 
 /// The age of the newest backup at which every node raises an alarm.
 pub(crate) const LATE_AGE: Duration = Duration::from_secs(300);
-
-/// Revocations that a restore puts into one decree, so that it fits into a message.
-pub(crate) const DECREE_REVOCATIONS_MAX: usize = 128;

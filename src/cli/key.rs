@@ -3,7 +3,6 @@ use super::client::Client;
 use super::dev::quoted;
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text, time_from_now};
-use super::limits::REVOCATIONS_SHOWN_MAX;
 use super::report::{Report, confirm, fields, table};
 use super::search::{find_bucket, find_key};
 use clap::builder::NonEmptyStringValueParser;
@@ -264,8 +263,8 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         true => "It may use no bucket.".to_owned(),
         false => table(&["Permissions", "ID", "Global aliases", "Local aliases"], rows),
     };
-    if !key.revocations.is_empty() {
-        text += &format!("\n\n==== REVOKED TEMPORARY CREDENTIALS ====\n{}", revocations(key));
+    if let Some(date) = &key.all_revoked_up_to {
+        text += &format!("\n\nTemporary credentials that were issued up to {date} are revoked.");
     }
     let short = match &key.secret_access_key {
         Some(secret) => format!("{}:{secret}", key.access_key_id),
@@ -294,22 +293,6 @@ fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
         bucket: Some("BUCKET".to_owned()),
     };
     format!("==== FOR CLIENTS, WITH YOUR BUCKET AND NODES ====\nexport K2V_URL='{}'", url.reveal())
-}
-
-fn revocations(key: &GetKeyInfoResponse) -> String {
-    let rows = key.revocations.iter().take(REVOCATIONS_SHOWN_MAX).map(|revocation| {
-        let prefix = revocation
-            .prefix
-            .as_ref()
-            .map_or_else(|| "(no prefix)".to_owned(), |prefix| format!("{prefix:?}"));
-        vec![revocation.issued_up_to.clone(), revocation.bucket_id.clone(), prefix]
-    });
-    let all = key.all_revoked_up_to.clone().map(|date| vec![date, "any".to_owned(), "any".to_owned()]);
-    let text = table(&["Issued up to", "Bucket", "Prefix"], rows.chain(all));
-    match key.revocations.len().saturating_sub(REVOCATIONS_SHOWN_MAX) {
-        0 => text,
-        more => format!("{text}\n`-o json` shows {more} more."),
-    }
 }
 
 async fn update(client: &Client, key: &str, change: UpdateKeyRequestBody) -> Result<Report, CliError> {

@@ -68,7 +68,7 @@ pub(super) enum LayoutCommand {
         /// The version that should stop waiting for them
         #[arg(long)]
         version: u64,
-        /// Proceed even if only dead nodes may hold some data, which is then lost
+        /// Proceed even if only dead nodes may hold some data, which is then lost. Revokes all temporary credentials
         #[arg(long)]
         allow_missing_data: bool,
     },

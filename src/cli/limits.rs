@@ -29,9 +29,6 @@ pub(super) const GARAGE_INDEX_CHECKS_MAX: u32 = 25;
 /// Checks whether the import's grant has reached a node. After that the import fails: the node may be of another cluster.
 pub(super) const GRANT_CHECKS_MAX: u32 = 50;
 
-/// The newest revocations that `troupe key info` lists. Its JSON has all of them.
-pub(super) const REVOCATIONS_SHOWN_MAX: usize = 20;
-
 /// `troupe status` calls a zone far if its round trip is this many times that to a majority, plus the margin. Nearer leaders
 /// would gain too little, and a busy machine delays pings by tens of milliseconds.
 pub(super) const FAR_ZONE_FACTOR: u64 = 3;

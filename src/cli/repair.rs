@@ -62,7 +62,7 @@ A node whose store is new or an older copy takes part in no read until each of i
 other replica. This command ends the wait. Data that no running replica holds is then missing from reads: writes that
 were acknowledged by this node and by one that is down; deletions, so that deleted items come back; and changes of
 buckets and keys, so that a deleted key is valid again. All of it is repaired if those nodes return with their data.
-Use this command only if they will not.
+Use this command only if they will not. It also revokes all temporary credentials, because revocations may be missing.
 End the wait?";
 
 async fn launch(client: &Client, all: bool, repair_type: RepairType) -> Result<Report, CliError> {

@@ -16,6 +16,7 @@ use troupe_admin::{
 use troupe_anti_entropy::CompareNow;
 use troupe_base::ids::NodeId;
 use troupe_base::machine;
+use troupe_control::ControlError;
 use troupe_gateway::metrics::Exposition;
 use troupe_integrity::repair::{RepairCommand, RepairKind};
 use troupe_membership::{MemberState, Membership};
@@ -75,11 +76,11 @@ impl RunningNode for NodeParts {
         jobs::disk_reads(self.engine.shards.readers().stats())
     }
 
-    fn accept_data_loss(&self) -> BoxFuture<'_, Option<String>> {
+    fn accept_data_loss(&self) -> BoxFuture<'_, Result<Option<String>, ControlError>> {
         Box::pin(async move {
             let warning = jobs::data_loss_warning(&self.engine);
-            self.engine.data_loss.accept().await;
-            warning
+            self.engine.data_loss.accept().await?;
+            Ok(warning)
         })
     }
 

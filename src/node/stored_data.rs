@@ -10,12 +10,13 @@ use troupe_admin::{BucketRead, BucketUsage, StoredData};
 use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
 use troupe_base::ids::BucketId;
 use troupe_base::limits::SHARD_COUNT;
-use troupe_control::{AccessKey, Control};
+use troupe_control::{AccessKey, Control, Revocation};
 use troupe_quorum::ReadError;
 use troupe_quorum::index::IndexEntry;
 use troupe_quorum::message::transaction::OutcomePool;
 use troupe_replication::Replicas;
 use troupe_replication::quota::QuotaScope;
+use troupe_shard::WriteError;
 use troupe_store::range::KeyRange;
 
 /// The delay between attempts.
@@ -129,6 +130,10 @@ impl StoredData for ClusterData {
 
     fn outcome_bytes(&self, pool: OutcomePool) -> LocalBoxFuture<'_, u64> {
         Box::pin(self.replicas.outcome_bytes(pool))
+    }
+
+    fn revoke(&self, revocation: Revocation) -> LocalBoxFuture<'_, Result<(), WriteError>> {
+        Box::pin(self.replicas.revoke(revocation, None))
     }
 
     fn serve_backup<'a>(

@@ -30,8 +30,6 @@ fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_its
         assert_ne!(put("u/eve/").status, 429);
         check_error(&put("u/eve/"), 429, "SlowDown");
     }
-    let shown = cluster.command(2, &["key", "info", &key]);
-    assert!(shown.contains(r#""u/ann/""#) && shown.contains(r#""u/bob/""#), "{shown}");
     let line = format!("key delegate {key} --expires-in 1h --prefix u/ann/ --stored-bytes 1KiB -o json");
     let made: Value = cluster.command(2, &line.split(' ').collect::<Vec<_>>()).parse().unwrap();
     assert_eq!(made["policy"]["storedBytes"], 1024);

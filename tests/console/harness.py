@@ -103,7 +103,7 @@ class Node:
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(TIMEOUT_S)
         connection.sock.connect(str(self.folder / "admin.sock"))
-        path = f"/{'troupe/v1' if call in ('CreateConsoleLink', 'RevokeCredentials') else 'v2'}/{call}?{urllib.parse.urlencode(query)}"
+        path = f"/{'troupe/v1' if call == 'CreateConsoleLink' else 'v2'}/{call}?{urllib.parse.urlencode(query)}"
         answer = Answer(connection, "GET" if body is None else "POST", path, None if body is None else json.dumps(body))
         assert answer.status == 200, answer.text
         return json.loads(answer.body)

@@ -222,14 +222,13 @@ class Contents(unittest.TestCase):
             self.assertRegex(text, r"ueue \d+ ms, disk \d+ ms, journal \d+ ms")
             self.assertNotIn("personal data", text)
 
-    def test_a_key_gets_limits_and_shows_its_revocations(self):
+    def test_a_key_gets_limits(self):
         key = node.admin("CreateKey", {"name": "limited"})["accessKeyId"]
-        node.admin("RevokeCredentials", {"accessKeyId": key, "bucketId": node.bucket("revoked"), "prefix": "u/<ann>/"})
         self.assertEqual(operator.post(page_path("/key/limits", id=key), stored="0").status, 400)
         operator.post(page_path("/key/limits", id=key), requests=7, stored="1 kB")
         limits = {"requestsPerSecond": 7, "bytesPerSecond": None, "storedBytes": 1000}
         self.assertEqual(node.admin("GetKeyInfo", id=key)["limits"], limits)
-        self.assertRegex(operator.get(page_path("/key", id=key)).text, "(?s)at most 7.*u/&lt;ann&gt;/")
+        self.assertRegex(operator.get(page_path("/key", id=key)).text, "at most 7")
 
     def test_quotas_are_set_and_only_an_empty_bucket_is_deleted(self):
         full, empty = node.bucket("full"), node.bucket("empty")

@@ -45,6 +45,7 @@ pub struct Node {
     pub control: Control,
     pub shards: Shards,
     pub replicas: Replicas,
+    pub engine: Engine,
     pub store: Arc<MemoryStore>,
     pub disk: SlowDisk,
 }
@@ -352,7 +353,7 @@ impl Node {
         let (engine, services) = started.expect("a store in memory can be read");
         network.start(id, 1, services);
         let Engine { control, shards, replicas, .. } = engine.clone();
-        (Node { id, control, shards, replicas, store, disk }, engine)
+        (Node { id, control, shards, replicas, engine: engine.clone(), store, disk }, engine)
     }
 }
 

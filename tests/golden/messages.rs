@@ -41,7 +41,6 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
             binary::<Latest<control::Closing>>("closing row"),
             binary::<Latest<control::Quotas>>("quotas row"),
             binary::<Latest<control::Limits>>("limits row"),
-            binary::<Latest<control::Revocation>>("revocation row"),
             binary::<Latest<layout::StagedRole>>("role row"),
             binary::<Latest<layout::ParameterChanges>>("parameters row"),
             binary::<Latest<layout::Incarnation>>("incarnation row"),

@@ -1,9 +1,7 @@
 use crate::command::ControlError;
 use crate::entities::{ItemPermission, KeyState, Limits, PermissionState};
-use crate::limits::KEY_REVOCATIONS_MAX;
 use crate::merge::{Latest, Lifetime, Stamp};
 use crate::names::{FreeText, KeyId, SecretKey};
-use crate::revocation::Revocation;
 use crate::snapshot::{Permissions, Prefixes};
 use crate::state::ControlState;
 use troupe_base::ids::{BucketId, PartitionKey};
@@ -70,24 +68,6 @@ pub(super) fn with_limits(
         delta.key_limits.insert(id, Latest::after(state.key_limits.get(&id), stamp, limits));
     }
     delta
-}
-
-/// A command sees all earlier decrees, so the key's slots have no gaps.
-pub(super) fn revoke(
-    state: &ControlState,
-    stamp: Stamp,
-    key: KeyId,
-    revocations: Vec<Revocation>,
-) -> Result<ControlState, ControlError> {
-    state.live_key(key)?;
-    let mut slots: Vec<Revocation> = state.revocations_of(key).cloned().collect();
-    let mut delta = ControlState::default();
-    for revocation in revocations {
-        let slot = revocation.add_to(&mut slots, KEY_REVOCATIONS_MAX.into(), stamp.time_ms);
-        let row = (key, u16::try_from(slot).expect("a key has no more slots than 16 bits can number"));
-        delta.revocations.insert(row, Latest::after(state.revocations.get(&row), stamp, slots[slot].clone()));
-    }
-    Ok(delta)
 }
 
 /// Deletes a key and its local aliases, so that they no longer count as names of a bucket.
@@ -195,11 +175,6 @@ impl PermissionState {
 impl ControlState {
     pub(crate) fn limits_of(&self, key: KeyId) -> Limits {
         self.key_limits.get(&key).map(|limits| *limits.get()).unwrap_or_default()
-    }
-
-    /// In the order of their slots.
-    pub(crate) fn revocations_of(&self, key: KeyId) -> impl Iterator<Item = &Revocation> {
-        self.revocations.range((key, 0)..=(key, u16::MAX)).map(|(_, revocation)| revocation.get())
     }
 
     pub(super) fn live_key(&self, id: KeyId) -> Result<&KeyState, ControlError> {

@@ -125,6 +125,7 @@ pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlStat
 /// Stops layout changes from waiting for dead nodes.
 pub(super) fn skip_dead_nodes(
     state: &ControlState,
+    stamp: Stamp,
     nodes: &[NodeId],
     version: u64,
     may_miss_data: bool,
@@ -136,6 +137,7 @@ pub(super) fn skip_dead_nodes(
     let mut delta = ControlState::default();
     let skipped = Skipped { acked: version, synced: if may_miss_data { version } else { 0 } };
     delta.skipped.extend(nodes.iter().map(|node| (*node, skipped)));
+    delta.revoked_up_to_ms.extend(may_miss_data.then_some((None, stamp.time_ms)));
     Ok(delta)
 }
 

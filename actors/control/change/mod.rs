@@ -58,7 +58,7 @@ pub(super) fn delta_of(
             let delta = access_key::update(state, stamp, id, name, expires_ms, may_create_buckets)?;
             Ok(access_key::with_limits(state, stamp, id, state.limits_of(id).with(limits), delta))
         }
-        Command::Revoke { key, revocations } => access_key::revoke(state, stamp, key, revocations),
+        Command::RevokeAll { key, up_to_ms } => Ok(ControlState::revoking(key, up_to_ms)),
         Command::DeleteKey { id } => access_key::delete(state, stamp, id),
         Command::CreateAdminToken { id, secret_sha256, name, expires_ms, scope } => {
             admin_token::create(state, stamp, id, secret_sha256, name, expires_ms, scope)
@@ -71,7 +71,7 @@ pub(super) fn delta_of(
         }
         Command::StageLayout { roles, parameters } => layout::stage(state, stamp, roles, parameters),
         Command::SkipDeadNodes { nodes, version, may_miss_data } => {
-            layout::skip_dead_nodes(state, &nodes, version, may_miss_data)
+            layout::skip_dead_nodes(state, stamp, &nodes, version, may_miss_data)
         }
         Command::ApplyLayout { version } => layout::apply(state, stamp, first, version),
         Command::WithdrawLayout { version, back_to, dead } => {

@@ -321,6 +321,11 @@ impl Layout {
         self.is_assigned() && self.write_sets(shard).iter().all(|set| *set.nodes == [node])
     }
 
+    /// Whether `node` is the sole holder of some shard.
+    pub fn holds_any_alone(&self, node: NodeId) -> bool {
+        ShardIndex::all().any(|shard| self.is_sole_holder(node, shard))
+    }
+
     /// Whether `node` may drop its rows of `shard`: no live version gives it the shard, so no read asks for it. Nodes
     /// with an outdated layout may still send writes for a moment, and refusing them is safe.
     pub fn may_drop(&self, node: NodeId, shard: ShardIndex) -> bool {

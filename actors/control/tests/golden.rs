@@ -105,18 +105,8 @@ fn the_limits_and_a_revocation_of_a_key() {
         &format!("17 {key}"),
         "01 S 00 01 e807 00",
     );
-    let revocation = Revocation {
-        displaced_ms: Some(3),
-        archived_ms: Some(4),
-        is_archived: true,
-        serial: 5,
-        ..revocations::revocation("u/", 7)
-    };
-    check(
-        with(|d| _ = d.revocations.insert((KEY, 258), Latest::new(AT, revocation))),
-        &format!("18 {key} 0102"),
-        "01 S 01 02 752f B 01 03 617070 07 01 03 01 04 01 05",
-    );
+    check(ControlState::revoking(Some(KEY), 300), &format!("18 01 {key}"), "01 ac02");
+    check(ControlState::revoking(None, 300), "18 00", "01 ac02");
 }
 
 #[test]

@@ -200,13 +200,9 @@ fn state() -> impl Strategy<Value = ControlState> {
     let imports = (proptest::collection::btree_set(mark, 0..3), 0..3_u64);
     let limits = (0..3_u64)
         .prop_map(|bytes| crate::Limits { stored_bytes: bytes.try_into().ok(), ..Default::default() });
-    let revocation = ("[ab]?", 0..3_u64).prop_map(|(prefix, ms)| super::revocations::revocation(&prefix, ms));
-    let users = (
-        btree_map(key_id(), latest(limits), 0..3),
-        btree_map((key_id(), 0..2_u16), latest(revocation), 0..3),
-    );
+    let users = (btree_map(key_id(), latest(limits), 0..3), btree_map(option::of(key_id()), 0..3_u64, 0..3));
     (names, layout, progress(), imports, users).prop_map(
-        |(names, layout, progress, imports, (key_limits, revocations))| {
+        |(names, layout, progress, imports, (key_limits, revoked_up_to_ms))| {
             let (secrets, buckets, global_aliases, keys, local_aliases, permissions, admin_tokens) = names;
             let (layouts, staged_roles, staged_parameters, provisioned, electorate) = layout;
             ControlState {
@@ -214,7 +210,7 @@ fn state() -> impl Strategy<Value = ControlState> {
                 closing: progress.closing,
                 quotas: progress.quotas,
                 key_limits,
-                revocations,
+                revoked_up_to_ms,
                 buckets,
                 global_aliases,
                 keys,

@@ -38,6 +38,7 @@ use troupe_base::limits::{
     QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT, SORT_KEY_BYTES_MAX, TOKEN_WRITERS_MAX,
 };
 use troupe_causality::{Context, Value};
+use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
 use troupe_shard::{
     ItemWrite, LogPosition, Quota, Receipt, Register, RegisterReply, RegisterRequest, Watched, WriteError,
@@ -214,6 +215,8 @@ pub enum Message<'a> {
     Probe { leader: NodeId },
     /// Requests the bytes of the outcomes that the receiver has recorded as a leader. Answered by a `u64`.
     OutcomeBytes { pool: OutcomePool },
+    /// One-way: a revocation that a write quorum has stored.
+    Revoked(Box<Revocation>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -317,6 +320,7 @@ impl<'a> Message<'a> {
             | Message::Transact { .. }
             | Message::Probe { .. }
             | Message::Withdraw { .. }
+            | Message::Revoked(_)
             | Message::PartitionsPage { .. }
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
@@ -373,6 +377,7 @@ impl<'a> Message<'a> {
             | Message::Transact { .. }
             | Message::Probe { .. }
             | Message::Withdraw { .. }
+            | Message::Revoked(_)
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
             | Message::BucketTotals { .. }

@@ -5,12 +5,11 @@ use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::limits::KEY_COUNT_TIMEOUT;
 use crate::model::{
-    ApiRevocation, BucketKeyPermChangeRequest, GetBucketInfoResponse, GetKeyInfoResponse, ImportKeyRequest,
+    BucketKeyPermChangeRequest, GetBucketInfoResponse, GetKeyInfoResponse, ImportKeyRequest,
     KeyInfoBucketResponse, KeyPerm, ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
 };
-use crate::{Admin, search};
+use crate::{Admin, audit, search};
 use futures_util::future::join;
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use tokio::time::timeout;
 use troupe_base::account::Account;
@@ -174,10 +173,12 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
     let invalid =
         |_| AdminError::Field { field: "prefix", expected: "the prefix of a policy, and not empty" };
     let prefix = asked.prefix.as_deref().map(PartitionKey::new).transpose().map_err(invalid)?;
-    let key = search::key_id(&asked.access_key_id)?;
-    let revocation =
-        bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?.revocation(key, prefix, call.now.0);
-    call.change(admin, Command::Revoke { key, revocations: vec![revocation] }).await?;
+    let snapshot = admin.control.snapshot();
+    let key = existing(&snapshot, &asked.access_key_id)?.id;
+    let revocation = Revocation::new(key, prefix, bucket::existing(&snapshot, &asked.bucket_id)?, call.now.0);
+    drop(snapshot);
+    admin.data.revoke(revocation).await?;
+    call.audit.note(audit::APPLIED, true);
     json(&())
 }
 
@@ -230,20 +231,8 @@ fn info(
         limits: (key.limits != Limits::default()).then(|| key.limits.into()),
         stored_bytes: None,
         outcome_bytes: None,
-        revocations: revocations(key),
-        all_revoked_up_to: key.revocations.all_up_to_ms().map(rfc3339),
+        all_revoked_up_to: key.revoked_up_to_ms.map(rfc3339),
     }
-}
-
-fn revocations(key: &AccessKey) -> Vec<ApiRevocation> {
-    let mut revocations: Vec<&Revocation> = key.revocations.as_slice().iter().collect();
-    revocations.sort_by_key(|revocation| Reverse(revocation.up_to_ms));
-    let described = |revocation: &Revocation| ApiRevocation {
-        bucket_id: revocation.bucket.to_string(),
-        prefix: revocation.prefix.as_ref().map(|prefix| prefix.as_str().to_owned()),
-        issued_up_to: rfc3339(revocation.up_to_ms),
-    };
-    revocations.into_iter().map(described).collect()
 }
 
 pub(super) fn permission_endpoints() -> Vec<Endpoint> {

@@ -122,5 +122,5 @@ async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
 
 /// Lets the node take part in read quorums again, although it was not compared with all other replicas.
 async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
-    json(&AcceptDataLossResponse { was_waiting: admin.node.accept_data_loss().await })
+    json(&AcceptDataLossResponse { was_waiting: admin.node.accept_data_loss().await? })
 }

@@ -55,11 +55,8 @@ pub struct GetKeyInfoResponse {
     /// under the same conditions. Each node counts from its start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome_bytes: Option<u64>,
-    /// Troupe extension: the revocations of its temporary credentials, the newest first. Absent if there are none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub revocations: Vec<ApiRevocation>,
     /// Troupe extension: all temporary credentials that were issued up to this time are revoked, in RFC 3339. Absent
-    /// until the key has more revocations than are kept apart or archived.
+    /// before a restore or a loss of data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all_revoked_up_to: Option<String>,
 }
@@ -89,18 +86,6 @@ pub struct ApiKeyLimitChanges {
     /// Bytes that are stored where the key may write.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<Option<NonZeroU64>>,
-}
-
-/// Revoked temporary credentials.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ApiRevocation {
-    /// The bucket id: 64 hex digits.
-    pub bucket_id: String,
-    /// Their prefix. Null for those for all partitions.
-    pub prefix: Option<String>,
-    /// The latest time of issue that is refused, in RFC 3339.
-    pub issued_up_to: String,
 }
 
 /// Revokes the temporary credentials that a key has issued so far for one prefix.

@@ -87,6 +87,13 @@ impl StoredData for FixedNode {
         Box::pin(async { 0 })
     }
 
+    fn revoke(
+        &self,
+        _: troupe_control::Revocation,
+    ) -> LocalBoxFuture<'_, Result<(), troupe_shard::WriteError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn serve_backup<'a>(&'a self, _: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async { Ok(Vec::new()) })
     }
@@ -181,9 +188,9 @@ impl RunningNode for FixedNode {
         model::DiskReadsResp { waits: Some(5), major_faults: Some(6), bytes: None }
     }
 
-    fn accept_data_loss(&self) -> BoxFuture<'_, Option<String>> {
+    fn accept_data_loss(&self) -> BoxFuture<'_, Result<Option<String>, troupe_control::ControlError>> {
         let was_accepted = std::mem::replace(&mut *self.is_loss_accepted.lock().unwrap(), true);
-        Box::pin(async move { (!was_accepted).then(|| "this node lost data".to_owned()) })
+        Box::pin(async move { Ok((!was_accepted).then(|| "this node lost data".to_owned())) })
     }
 
     fn take_snapshot(&self) -> Result<String, String> {

@@ -5,10 +5,7 @@ use super::request::{BackupRequest, Description, ItemsPage, Keys, ListedPartitio
 use super::write::{self, reader_of, values_of};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::error::BackupError;
-use crate::limits::{
-    DECREE_REVOCATIONS_MAX, ITEM_BYTES_FIXED, MESSAGE_BYTES, NOTE_PATIENCE, OWN_CLOCK_MS_MAX,
-    PARTITION_READS_MAX,
-};
+use crate::limits::{ITEM_BYTES_FIXED, MESSAGE_BYTES, NOTE_PATIENCE, OWN_CLOCK_MS_MAX, PARTITION_READS_MAX};
 use crate::record::{BackupTime, Record, RecordValue, decode, encode};
 use crate::repository::names::RunId;
 use futures_util::future::LocalBoxFuture;
@@ -114,7 +111,9 @@ impl BackupService {
             }
             Request::CreateBucket(id) => encode(&create_bucket(control, *id).await?),
             Request::CreateKey(key) => encode(&create_key(control, key).await?),
-            Request::RestrictKey(key) => encode(&restrict_key(control, key).await?),
+            Request::RestrictKey(key) => {
+                encode(&restrict_key(control, key, replicas.time().now().latest.0).await?)
+            }
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
             Request::Note { run, time } => {
@@ -269,15 +268,15 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
 }
 
 /// Adds the restrictions that a key lacks, and lifts none. Returns whether the key exists.
-async fn restrict_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupError> {
-    let Some(commands) = restrictions(control, key) else { return Ok(false) };
+async fn restrict_key(control: &Control, key: &KeyEntry, now_ms: u64) -> Result<bool, BackupError> {
+    let Some(commands) = restrictions(control, key, now_ms) else { return Ok(false) };
     for command in commands {
         control.change(command).await?;
     }
     Ok(true)
 }
 
-fn restrictions(control: &Control, key: &KeyEntry) -> Option<Vec<Command>> {
+fn restrictions(control: &Control, key: &KeyEntry, now_ms: u64) -> Option<Vec<Command>> {
     let control = control.snapshot();
     let mut commands = Vec::new();
     let present = control.key(&key.id)?;
@@ -305,9 +304,8 @@ fn restrictions(control: &Control, key: &KeyEntry) -> Option<Vec<Command>> {
     if expires_ms.is_some() || limits != LimitChanges::default() {
         commands.push(Command::UpdateKey { id, name: None, expires_ms, may_create_buckets: None, limits });
     }
-    for revocations in key.revocations.chunks(DECREE_REVOCATIONS_MAX) {
-        commands.push(Command::Revoke { key: id, revocations: revocations.to_vec() });
-    }
+    // No backup can know which users have signed out since.
+    commands.push(Command::RevokeAll { key: Some(id), up_to_ms: now_ms });
     Some(commands)
 }
 

@@ -103,7 +103,7 @@ pub struct Restore<'a> {
     present: Catalog,
     parts: Vec<Part>,
     keys: Vec<KeyEntry>,
-    /// The keys with restrictions, also those that an operator or an interrupted restore has created.
+    /// The keys of another cluster, also those that an operator or an interrupted restore has created.
     restricted_keys: Vec<KeyEntry>,
     sorter: Sorter,
     report: RestoreReport,
@@ -381,7 +381,7 @@ impl<'a> Restore<'a> {
 
     fn plan_keys(&mut self, keys: Vec<KeyEntry>, is_origin: bool) {
         if !is_origin {
-            self.restricted_keys = keys.iter().filter(|key| key.is_restricted()).cloned().collect();
+            self.restricted_keys.clone_from(&keys);
         }
         for key in &self.restricted_keys {
             let present = self.present.keys.iter().find(|present| present.id == key.id);
@@ -407,6 +407,11 @@ impl<'a> Restore<'a> {
                     key.id, key.name
                 ));
             }
+        }
+        if !self.restricted_keys.is_empty() {
+            self.report
+                .warnings
+                .push("Temporary credentials from before the restore are refused.".to_owned());
         }
     }
 

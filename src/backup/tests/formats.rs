@@ -8,7 +8,7 @@ use object_store::memory::InMemory;
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 use troupe_base::ids::{ClusterId, NodeId, PartitionKey};
-use troupe_control::{CorsRule, Limits, Permissions, Quotas, Revocation};
+use troupe_control::{CorsRule, Limits, Permissions, Quotas};
 use troupe_shard::{LogId, LogPosition};
 
 fn repository(keys: Option<PrivateKeys>, recipient: Option<Recipient>) -> Repository {
@@ -75,20 +75,10 @@ fn what_is_stored_has_fixed_bytes() {
         may_create_buckets: true,
         is_imported: true,
         limits: Limits { stored_bytes: 6.try_into().ok(), ..Limits::default() },
-        revocations: vec![Revocation {
-            prefix: None,
-            bucket: BUCKET,
-            aliases: [].into(),
-            up_to_ms: 8,
-            displaced_ms: None,
-            archived_ms: None,
-            is_archived: false,
-            serial: 0,
-        }],
     }];
     let golden = format!(
         "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 00 01016b016e010173000101 \
-         00000106 0100{bucket}000800000000"
+         00000106"
     );
     assert_eq!(hex::encode(encode(&Catalog { buckets, keys })), golden.replace(' ', ""));
 

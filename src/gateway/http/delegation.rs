@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::BucketId;
-use troupe_base::limits::{PARTITION_KEY_BYTES_MAX, REVOCATION_ARCHIVE_MS};
-use troupe_control::{AccessKey, ControlSnapshot, Limits, Revocations};
+use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
+use troupe_control::{AccessKey, ControlSnapshot, Limits};
 
 /// What temporary credentials may do at most. An unknown field is refused, because it may be meant as a restriction.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct Policy {
     /// Whether they may write.
     #[serde(default)]
     pub write: bool,
-    /// When they were made, in milliseconds since 1970. Without it, every revocation of their prefix applies to them.
+    /// When they were made, in milliseconds since 1970. Without it, every revocation applies to them, however old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued: Option<u64>,
     /// See [`Limits::requests_per_second`].
@@ -119,28 +119,6 @@ impl Policy {
 
     pub(crate) fn is_issued_ahead(&self, now: WallMs) -> bool {
         self.issued > Some(now.0 + ISSUED_AHEAD_MS_MAX)
-    }
-
-    /// Credentials without a time count as the oldest.
-    pub(crate) fn issued_ms(&self) -> u64 {
-        self.issued.unwrap_or(0)
-    }
-
-    /// Whether `revocations` of its key cover it, or one that the key's archive may have forgotten.
-    pub(crate) fn is_revoked(
-        &self,
-        control: &ControlSnapshot,
-        key: &AccessKey,
-        revocations: &Revocations,
-        now: WallMs,
-    ) -> bool {
-        let issued_ms = self.issued_ms();
-        let bucket = || self.bucket_id(control, key);
-        let is_forgotten =
-            revocations.needs_archive(issued_ms) && now.0.saturating_sub(issued_ms) >= REVOCATION_ARCHIVE_MS;
-        is_forgotten
-            || (!revocations.as_slice().is_empty()
-                && revocations.covers(&self.bucket, bucket(), self.prefix(), issued_ms))
     }
 
     pub(crate) fn is_expired(&self, now: WallMs) -> bool {

@@ -56,12 +56,6 @@ pub enum ApiError {
     /// Revoke with temporary credentials, or with a URL whose holder chose the body.
     #[error("a revocation and its body must be signed with the access key's own secret")]
     MayNotRevoke,
-    /// The control plane did not confirm a revocation.
-    #[error("the cluster did not confirm the revocation, which may or may not take effect: send it again")]
-    RevocationUnknown,
-    /// One of the revocations since the request arrived may cover it, and only the key's archive has that now.
-    #[error("the access key has revoked thousands of prefixes during this request: send it again")]
-    RevocationsMissed,
     /// A rate of the key or of its user is used up.
     #[error(transparent)]
     SlowDown(#[from] RateExceeded),
@@ -333,8 +327,6 @@ impl ApiError {
             | E::TransactionUnknown(_)
             | E::PartlyWritten
             | E::BatchCutOff
-            | E::RevocationUnknown
-            | E::RevocationsMissed
             | E::PartlyDeleted => UNAVAILABLE,
         }
     }
@@ -356,7 +348,6 @@ impl ApiError {
                 self,
                 E::Read(_)
                     | E::CutOff
-                    | E::RevocationsMissed
                     | E::BodiesBusy
                     | E::UnprovenBodiesBusy
                     | E::ShareUsedUp

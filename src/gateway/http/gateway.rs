@@ -215,10 +215,10 @@ impl Gateway {
             }
         };
         let requester =
-            &*trail.requester.insert(identify(&signed, &control)?.of_request(edge::handle(request)));
-        if requester.needs_archive(&control) {
+            trail.requester.insert(identify(&signed, &control)?.of_request(edge::handle(request)));
+        if requester.policy.is_some() {
             drop(control);
-            Box::pin(requester.check_archive(&self.service.replicas, &self.service.control)).await?;
+            requester.fetch_revocations(&self.service.replicas).await;
             control = self.serving_snapshot()?;
         }
         let is_body_open = signed.url_expires_s.is_some()

@@ -19,6 +19,7 @@ use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
 use actix_web::http::header::ETAG;
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,9 +30,9 @@ use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
-use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas};
+use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation};
 use troupe_replication::quota::{CallerQuotas, QuotaScope};
-use troupe_replication::{Replicas, revocation_archive};
+use troupe_replication::{Replicas, UserRevocations};
 use troupe_store::range::KeyRange;
 
 /// Who signed a request.
@@ -43,8 +44,8 @@ pub struct Requester {
     /// For a presigned URL: the first second in which it is refused, since 1970.
     url_expires_s: Option<u64>,
     account: Account,
-    /// The serial of the key's newest revocation when the request arrived.
-    revocation_serial: u64,
+    /// For temporary credentials, once [`Requester::fetch_revocations`] has run.
+    revocations: Option<UserRevocations>,
     /// The request on its connection, once it is admitted.
     request: Option<RequestHandle>,
 }
@@ -60,33 +61,20 @@ impl Requester {
             let bucket = key.and_then(|key| policy.bucket_id(control, key));
             own.user(bucket.map(|id| id.0).unwrap_or_default(), policy.prefix())
         });
-        let revocation_serial = key.map_or(0, |key| key.revocations.serial());
         Ok(Requester {
             key: signed.key,
             policy,
             url_expires_s: signed.url_expires_s,
             account,
-            revocation_serial,
+            revocations: None,
             request: None,
         })
     }
 
-    /// Whether the credentials are older than a revocation that only the key's archive has.
-    pub(super) fn needs_archive(&self, control: &ControlSnapshot) -> bool {
-        let is_older = |policy: &Policy| {
-            self.live_key(control).is_ok_and(|key| key.revocations.needs_archive(policy.issued_ms()))
-        };
-        self.policy.as_deref().is_some_and(is_older)
-    }
-
-    /// Refuses credentials that the key's archive revokes. Later checks of the request rely on this one.
-    pub(super) async fn check_archive(&self, replicas: &Replicas, control: &Control) -> Result<(), ApiError> {
-        let Some(policy) = &self.policy else { return Ok(()) };
-        let archived =
-            revocation_archive::read(replicas, self.key, policy.prefix()).await?.into_iter().collect();
-        let control = control.snapshot();
-        let is_revoked = policy.is_revoked(&control, self.live_key(&control)?, &archived, cluster_now());
-        if is_revoked { Err(ApiError::RevokedToken) } else { Ok(()) }
+    /// Makes every later check cover the revocations of its user.
+    pub(super) async fn fetch_revocations(&mut self, replicas: &Replicas) {
+        let prefix = self.user_prefix().and_then(|prefix| PartitionKey::new(prefix).ok());
+        self.revocations = Some(replicas.revocations(self.key, prefix).await);
     }
 
     /// The account that its work is charged to.
@@ -128,19 +116,24 @@ impl Requester {
         if self.url_expires_s.is_some_and(|expires_s| expires_s <= now.0 / 1000) {
             return Err(SigV4Error::Expired.into());
         }
-        let revocations = &key.revocations;
         match &self.policy {
             Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
             Some(policy) if policy.is_issued_ahead(now) => Err(PolicyError::IssuedAhead.into()),
-            Some(policy) if policy.is_revoked(control, key, revocations, now) => Err(ApiError::RevokedToken),
-            Some(policy)
-                if revocations.needs_archive(policy.issued_ms())
-                    && revocations.may_have_dropped(self.revocation_serial) =>
-            {
-                Err(ApiError::RevocationsMissed)
-            }
+            Some(policy) if self.is_revoked(control, key, policy)? => Err(ApiError::RevokedToken),
             Some(_) | None => Ok(key),
         }
+    }
+
+    fn is_revoked(
+        &self,
+        control: &ControlSnapshot,
+        key: &AccessKey,
+        policy: &Policy,
+    ) -> Result<bool, ApiError> {
+        let issued_ms = policy.issued.unwrap_or(0);
+        let covers = |one: &Revocation| one.covers(&policy.bucket, policy.bucket_id(control, key), issued_ms);
+        Ok(Some(issued_ms) <= key.revoked_up_to_ms
+            || self.revocations.as_ref().map_or(Ok(false), |revocations| revocations.any(covers))?)
     }
 
     /// Checks the permission on the bucket, and returns the prefix within which both key and policy give it.
@@ -263,7 +256,7 @@ impl Grant {
             policy: None,
             url_expires_s: None,
             account: Account::of_key([0; 12]),
-            revocation_serial: 0,
+            revocations: None,
             request: None,
         };
         Grant::of(requester, Limits::default(), bucket, Access::Write, String::new(), Some(String::new()))
@@ -312,15 +305,20 @@ impl Grant {
         self.terms.requester.allowance(self.terms.key_limits)
     }
 
-    /// Waits until a change of the control plane makes [`Grant::check`] fail.
+    /// Waits until a revocation or a change of the control plane makes [`Grant::check`] fail.
     pub(super) async fn ended(&self, control: &Control) -> ApiError {
         let mut changes = control.changes();
         loop {
+            let revoked = self.requester().revocations.as_ref().map(UserRevocations::changed);
             if let Err(error) = self.check(control) {
                 return error;
             }
-            // It cannot fail, because `control` holds the sender.
-            let _ = changes.changed().await;
+            tokio::select! {
+                biased;
+                // It cannot fail, because `control` holds the sender.
+                _ = changes.changed() => {}
+                Some(()) = OptionFuture::from(revoked) => {}
+            }
             tokio::time::sleep(GRANT_CHECK_PAUSE).await;
         }
     }

@@ -138,15 +138,6 @@ pub(crate) const LEAVE_ROUNDS_MAX: usize = 6;
 /// service manager's patience, and several transactions between distant sites with slow disks.
 pub(crate) const DRAIN_S: u64 = 10;
 
-/// Revocations of one key that a node puts into one decree.
-pub(crate) const REVOCATIONS_PER_DECREE_MAX: usize = 64;
-
-/// A node's pause after such a decree, because every node stores it. Further revocations wait, and are not refused.
-pub(crate) const REVOCATION_PAUSE: Duration = Duration::from_millis(100);
-
-/// How long a decree waits for the archive of its revocations. After that it goes ahead without.
-pub(crate) const REVOCATION_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// How far `issued` in a policy and `now` in a revocation may be ahead of the node's clock. Credentials from the future
 /// would escape revocations, and a revocation from the future would lock its user out. Beyond it: 400.
 pub(crate) const ISSUED_AHEAD_MS_MAX: u64 = 15 * 60_000;

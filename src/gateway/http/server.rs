@@ -110,7 +110,6 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
             stopping: stopping.clone(),
             answers: budgets.answers,
             requests: budgets.requests,
-            revocations: Arc::default(),
         },
         leaving: leaving.clone(),
         rates: Arc::new(RateLimiter::new()),

@@ -149,24 +149,29 @@ fn items_go_back_in_time_but_revocations_do_not_unless_the_operator_asks() {
     let repository = Repository::folder();
     let admin = old.admin(0);
     let mail = admin.create_bucket("mail");
-    let keys =
-        ["kept", "deleted", "denied", "disabled", "revoked"].map(|name| admin.create_key(name, "garage"));
+    let keys = ["kept", "deleted", "denied", "disabled"].map(|name| admin.create_key(name, "garage"));
     keys.iter().for_each(|key| admin.allow(&mail, key, &["read"]));
-    let policy = json!({ "expires": now_s() + 3600, "bucket": "mail", "prefix": "u/ann/", "read": true });
+    let policy = |issued_s: u64| json!({ "expires": now_s() + 3600, "issued": issued_s * 1000, "bucket": "mail", "prefix": "u/ann/", "read": true });
+    let before = policy(now_s());
     let time = text(&repository.run(&old.members[0].cli, "create --plain-secrets")["time"]);
     old.command(0, &["key", "delete", "deleted", "--yes"]);
     admin.deny(&mail, &keys[2], &["read"]);
     let past = json!({ "expiration": "2020-01-01T00:00:00Z" });
     admin.post("/v2/UpdateKey", &[("id", &keys[3].key_id)], &past).expect(200);
-    old.command(0, &["key", "revoke", "revoked", "--prefix", "u/ann/"]);
     repository.run(&old.members[0].cli, "create --plain-secrets");
+    repository.run(&old.members[0].cli, "create --plain-secrets --bucket mail");
+    // No backup can know of this.
+    old.command(0, &["key", "revoke", "kept", "--prefix", "u/ann/"]);
     for (cluster, option, expected) in
-        [(&new, "", [200, 403, 403, 403, 403]), (&revived, "--revive-access", [200; 5])]
+        [(&new, "", [200, 403, 403, 403]), (&revived, "--revive-access", [200; 4])]
     {
         let report = repository.run(&cluster.members[0].cli, &format!("restore --at {time} --yes {option}"));
-        let read =
-            |key| cluster.client(0).with_key(key).in_bucket("mail").delegated(&policy).index(&[]).status;
-        assert_eq!(keys.each_ref().map(read), expected, "{report}");
+        let read = |key, policy| {
+            cluster.client(0).with_key(key).in_bucket("mail").delegated(policy).index(&[]).status
+        };
+        let after = policy(now_s() + 1);
+        assert_eq!(keys.each_ref().map(|key| read(key, &after)), expected, "{report}");
+        assert_eq!(read(&keys[0], &before), 403);
         assert!(report["grants"].to_string().contains(&format!("{} on mail: read", keys[0].key_id)));
     }
 }
@@ -248,6 +253,7 @@ fn a_key_that_was_imported_by_hand_gets_its_restrictions_back() {
     old.admin(0).allow(&old.admin(0).bucket_id("mail"), &expired, &["read"]);
     let past = json!({ "expiration": "2020-01-01T00:00:00Z" });
     old.admin(0).post("/v2/UpdateKey", &[("id", &expired.key_id)], &past).expect(200);
+    let signed_in_s = now_s();
     old.command(0, &["key", "revoke", "app", "--prefix", "u/ann/"]);
     repository.run(&old.members[0].cli, "create");
     for key in [&key, &expired] {
@@ -259,8 +265,10 @@ fn a_key_that_was_imported_by_hand_gets_its_restrictions_back() {
     new.client(0).with_key(&expired).in_bucket("mail").index(&[]).expect(403);
     let info = new.admin(0).get("/v2/GetKeyInfo", &[("id", &key.key_id)]).json();
     assert_eq!(info["limits"], json!({ "requestsPerSecond": 50, "bytesPerSecond": null, "storedBytes": 9 }));
-    for (prefix, status) in [("u/ann/", 403), ("u/bob/", 200)] {
-        let policy = json!({ "expires": now_s() + 3600, "bucket": "mail", "prefix": prefix, "read": true });
+    for (issued_s, status) in [(signed_in_s, 403), (now_s() + 1, 200)] {
+        let policy = json!({
+            "expires": now_s() + 3600, "issued": issued_s * 1000, "bucket": "mail", "prefix": "u/ann/", "read": true,
+        });
         new.client(0).with_key(&key).in_bucket("mail").delegated(&policy).index(&[]).expect(status);
     }
 }

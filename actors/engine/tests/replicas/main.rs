@@ -15,6 +15,7 @@ mod polls;
 mod queues;
 mod quotas;
 mod ranges;
+mod revocations;
 mod seeded;
 mod transactions;
 mod watches;

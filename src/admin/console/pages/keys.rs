@@ -4,17 +4,15 @@ use super::grants;
 use crate::CallFailure;
 use crate::console::fields::{Fields, invalid, url};
 use crate::console::frame::Page;
-use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
+use crate::console::limits::LIST_BYTES_MAX;
 use crate::console::session::Notice;
 use crate::console::stored_text::cell;
 use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{
-    Tone, badge, bounded_table, card, confirmed, count, empty, field, filter, paged_table, popup, short_id,
-    size, when,
+    Tone, badge, card, confirmed, count, empty, field, filter, paged_table, popup, size, when,
 };
 use crate::model::{
-    ApiKeyLimitChanges, ApiKeyLimits, ApiRevocation, GetKeyInfoResponse, ListKeysResponseItem,
-    UpdateKeyRequestBody,
+    ApiKeyLimitChanges, ApiKeyLimits, GetKeyInfoResponse, ListKeysResponseItem, UpdateKeyRequestBody,
 };
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
@@ -74,7 +72,6 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             }
         }))
         (grants)
-        @if !key.revocations.is_empty() { (card("Revoked temporary credentials", &revocations(&key))) }
     };
     let actions = html! {
         @if visit.may(&["UpdateKey"]) {
@@ -107,23 +104,6 @@ fn limits_form(limits: ApiKeyLimits) -> Markup {
         (field("Bytes a second, at each node", "bytes", &text(limits.bytes_per_second), "no limit, or 10MiB"))
         (field("Stored bytes", "stored", &text(limits.stored_bytes), "no limit, or 10GiB"))
         button.primary { "Set the limits" }
-    }
-}
-
-fn revocations(key: &GetKeyInfoResponse) -> Markup {
-    let columns = [("Prefix", ""), ("Bucket", "wide"), ("Issued up to", "num")];
-    let row = |revocation: &&ApiRevocation| {
-        html! {
-            tr {
-                td { @if let Some(prefix) = &revocation.prefix { (cell(prefix)) } @else { span.faint { "no prefix" } } }
-                td.wide { a href=(url("/bucket", &[("id", &revocation.bucket_id)])) { code { (short_id(&revocation.bucket_id)) } } }
-                td.num { (when(&revocation.issued_up_to)) }
-            }
-        }
-    };
-    html! {
-        (bounded_table(&columns, &key.revocations, (SIDE_LIST_BYTES_MAX, "troupe key info KEY -o json"), row))
-        @if let Some(date) = &key.all_revoked_up_to { p { "Every prefix, if issued up to " (when(date)) "." } }
     }
 }
 

@@ -19,7 +19,6 @@ mod read_batch;
 mod read_index;
 mod read_item;
 mod request;
-mod revocation_queue;
 mod revoke;
 pub mod rules;
 mod service;

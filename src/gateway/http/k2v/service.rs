@@ -3,7 +3,6 @@
 use super::garage_tokens::write_context;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use super::quotas::{self, LimitedCaller};
-use super::revocation_queue::RevocationQueue;
 use super::transactor::{Transactor, idempotency, set_if, transaction_of};
 use crate::budget::Budget;
 use crate::call::{Access, Call};
@@ -46,7 +45,6 @@ pub(crate) struct Service {
     pub(crate) stopping: Stop,
     pub(crate) answers: Arc<Budget>,
     pub(crate) requests: Arc<Budget>,
-    pub(crate) revocations: Arc<RevocationQueue>,
 }
 
 /// A request that may be served: signed by a key with the permission, its body read and compared with its digest.

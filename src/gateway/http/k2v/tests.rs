@@ -80,15 +80,7 @@ impl Scene {
         let stopping = Stop::default();
         let Budgets { requests, answers } = Budgets::default();
         let value_bytes_max = VALUE_BYTES_MAX_DEFAULT;
-        let service = Service {
-            replicas,
-            value_bytes_max,
-            control,
-            stopping,
-            answers,
-            requests,
-            revocations: Arc::default(),
-        };
+        let service = Service { replicas, value_bytes_max, control, stopping, answers, requests };
         let scene = Scene { service };
         let items = (0..count).map(|at| json!({ "pk": "p", "sk": at.to_string(), "v": "" })).collect();
         scene.admit(OWNER, "/app", &Value::Array(items)).await.await.unwrap();
@@ -267,25 +259,30 @@ async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
 }
 
 #[actix_rt::test]
-async fn sign_outs_that_wait_share_decrees_and_another_key_does_not_wait_for_them_all() {
+async fn sign_outs_change_nothing_in_the_control_plane_and_fill_no_more_than_their_allowance() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
-    #[expect(clippy::async_yields_async, reason = "the answers are awaited later")]
+    let limits =
+        troupe_control::LimitChanges { stored_bytes: Some(1024.try_into().ok()), ..Default::default() };
+    let limit =
+        Command::UpdateKey { id: CALLER, name: None, expires_ms: None, may_create_buckets: None, limits };
+    scene.service.control.change(limit).await.unwrap();
+    let changes = scene.service.control.changes();
     let sign_out = async |key, user: usize| {
-        scene.admit(key, "/app?revoke", &json!({ "prefix": format!("u/{user}/") })).await
+        scene.admit(key, "/app?revoke", &json!({ "prefix": format!("{user:01000}/") })).await.await
     };
-    let revoked = || scene.service.control.snapshot().key_by_id(CALLER).unwrap().revocations.as_slice().len();
-    let mut flood = Vec::new();
-    for user in 0..200 {
-        flood.push(sign_out(CALLER, user).await);
-    }
-    drop(flood.pop());
-    sign_out(OWNER, 0).await.await.unwrap();
-    assert_eq!(revoked(), 64);
-    for answer in flood {
-        answer.await.unwrap();
-    }
-    assert_eq!(revoked(), 199, "a caller that hangs up leaves the queue");
+    let mut users = 0;
+    let refusal = loop {
+        match sign_out(CALLER, users).await {
+            Ok(_) => users += 1,
+            Err(error) => break error,
+        }
+        assert!(users < 1000, "a megabyte holds fewer");
+    };
+    assert!(users > 400 && refusal.code() == "QuotaExceeded", "{users}: {refusal}");
+    sign_out(CALLER, 0).await.expect("a prefix that has its item can be revoked again");
+    sign_out(OWNER, users).await.expect("each key has its own allowance");
+    assert!(!changes.has_changed().unwrap());
 }
 
 #[actix_rt::test]

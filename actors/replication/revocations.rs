@@ -1,0 +1,198 @@
+//! Users' revocations: items in a bucket that no client can name, and each node's cache of them.
+//!
+//! ```text
+//! bucket   hash of the key's id[16] ‖ "revocation store"
+//! item     the prefix and "r", or "/" and "all" for all partitions  →  postcard: [Revocation], one for each bucket
+//! ```
+//!
+//! Promise: no node admits revoked credentials [`CUT_OFF_AFTER_MS`] after the revocation was acknowledged. A node relies on
+//! a quorum read for that long from its start. It usually learns of a revocation at once, by [`Message::Revoked`].
+
+use crate::quota::{CallerQuotas, QuotaScope, WriteDemand};
+use crate::replicas::Replicas;
+use futures_util::{StreamExt, stream};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
+use troupe_base::limits::{
+    CUT_OFF_AFTER_MS, ITEM_BYTES_MAX_DEFAULT, REVOCATION_READS_MAX, REVOCATION_REFRESH_MS,
+    REVOCATION_USERS_MAX,
+};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::{Context, Item, Value};
+use troupe_control::{KeyId, Revocation};
+use troupe_quorum::ReadError;
+use troupe_quorum::message::{Message, decode, encode};
+use troupe_shard::{ItemWrite, WriteError};
+use troupe_transport::Subsystem;
+
+/// A key, and the prefix of its temporary credentials.
+type User = (KeyId, Option<PartitionKey>);
+
+/// What this node knows of one user's revocations. It is kept up to date while a request holds a clone.
+#[derive(Clone, Debug, Default)]
+pub struct UserRevocations(Arc<watch::Sender<Known>>);
+
+#[derive(Debug, Default)]
+struct Known {
+    revocations: Vec<Revocation>,
+    /// When the latest successful read began.
+    read_at: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(crate) struct RevocationCache(Mutex<CachedUsers>);
+
+#[derive(Default)]
+struct CachedUsers {
+    users: BTreeMap<User, UserRevocations>,
+    /// Since the idle ones were dropped.
+    added: usize,
+}
+
+impl UserRevocations {
+    /// Whether one of them `covers` the caller's credentials.
+    ///
+    /// # Errors
+    /// [`ReadError::Unavailable`] if this node may have missed one.
+    pub fn any(&self, covers: impl FnMut(&Revocation) -> bool) -> Result<bool, ReadError> {
+        let is_revoked = self.0.borrow().revocations.iter().any(covers);
+        if is_revoked || self.is_fresh() { Ok(is_revoked) } else { Err(ReadError::Unavailable) }
+    }
+
+    /// Waits until this node learns of another revocation, counted from this call.
+    pub fn changed(&self) -> impl Future<Output = ()> + '_ {
+        let mut changes = self.0.subscribe();
+        // It cannot fail, because `self` holds the sender.
+        async move { _ = changes.changed().await }
+    }
+
+    fn is_fresh(&self) -> bool {
+        let is_recent = |at| monotonic_now() < at + Duration::from_millis(CUT_OFF_AFTER_MS);
+        self.0.borrow().read_at.is_some_and(|at| is_recent(at) || is_on(Mutation::StaleRevocationsTrusted))
+    }
+
+    fn learn(&self, revocations: Vec<Revocation>, read_at: Option<Instant>) {
+        self.0.send_if_modified(|known| {
+            let before = known.revocations.clone();
+            if read_at.is_some() && is_on(Mutation::RevocationsReplacedByRead) {
+                known.revocations.clear();
+            }
+            revocations.into_iter().for_each(|revocation| revocation.add_to(&mut known.revocations));
+            known.read_at = known.read_at.max(read_at);
+            known.revocations != before
+        });
+    }
+}
+
+impl RevocationCache {
+    /// A user who is not cached needs no update: a read that begins later finds the revocation.
+    pub(crate) fn learn(&self, revocation: Revocation) {
+        if let Some(known) = self.lock().users.get(&(revocation.key, revocation.prefix.clone())) {
+            known.learn(vec![revocation], None);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, CachedUsers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl CachedUsers {
+    fn get(&mut self, user: &User) -> UserRevocations {
+        if let Some(known) = self.users.get(user) {
+            return known.clone();
+        }
+        if self.added == REVOCATION_USERS_MAX {
+            self.drop_idle();
+        }
+        self.added += 1;
+        self.users.entry(user.clone()).or_default().clone()
+    }
+
+    fn drop_idle(&mut self) -> &BTreeMap<User, UserRevocations> {
+        self.users.retain(|_, known| Arc::strong_count(&known.0) > 1);
+        self.added = 0;
+        &self.users
+    }
+}
+
+impl Replicas {
+    /// Stores a revocation, and tells all nodes. The revocations of its key may take `bytes_max` together.
+    ///
+    /// # Errors
+    /// As [`Replicas::write`].
+    pub async fn revoke(&self, revocation: Revocation, bytes_max: Option<u64>) -> Result<(), WriteError> {
+        let user = (revocation.key, revocation.prefix.clone());
+        let (earlier, context) = self.read_revocations(&user).await.ok_or(WriteError::NoCoordinator)?;
+        let mut merged = vec![revocation.clone()];
+        earlier.into_iter().for_each(|other| other.add_to(&mut merged));
+        let (partition, sort_key) = item_of(&user).ok_or(WriteError::NoCoordinator)?;
+        let bucket = partition.bucket;
+        let shard = partition.shard();
+        let value = Value::Bytes(encode(&merged).into());
+        let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value }]);
+        let key = bytes_max.map(|max| (QuotaScope::of_prefix(bucket, ""), max));
+        let caller = CallerQuotas { bucket, key, user: None, has_neighbours: false };
+        let room = self.reserve(&caller, WriteDemand::of_writes(&*writes)).await;
+        let written = self.clone().within(Some(&room)).write(&self.layout(), shard, writes).await;
+        room.end(!written.as_ref().is_err_and(WriteError::is_certainly_not_stored));
+        written?;
+        let message = Message::Revoked(Box::new(revocation.clone())).encode();
+        for node in self.layout().nodes().into_iter().filter(|node| *node != self.router().node()) {
+            // A node that misses it finds the revocation with its next read.
+            let _ = self.router().peers().tell(node, Subsystem::Replication, message.clone().into());
+        }
+        self.revocation_cache().learn(revocation);
+        Ok(())
+    }
+
+    /// The revocations of a key's credentials for a prefix. They are read, unless this node has done so lately.
+    pub async fn revocations(&self, key: KeyId, prefix: Option<PartitionKey>) -> UserRevocations {
+        let user = (key, prefix);
+        let known = self.revocation_cache().lock().get(&user);
+        if !known.is_fresh() {
+            // Boxed, so that other requests do not carry its state.
+            Box::pin(self.refresh(&user, &known)).await;
+        }
+        known
+    }
+
+    /// Forgets the users who have no request under way, and reads the revocations of the others. Never returns.
+    pub async fn keep_revocations_fresh(self) {
+        loop {
+            tokio::time::sleep(Duration::from_millis(REVOCATION_REFRESH_MS)).await;
+            let users = self.revocation_cache().lock().drop_idle().clone();
+            let reads = stream::iter(&users).map(|(user, known)| self.refresh(user, known));
+            reads.for_each_concurrent(REVOCATION_READS_MAX, |read| read).await;
+        }
+    }
+
+    async fn refresh(&self, user: &User, known: &UserRevocations) {
+        let began = monotonic_now();
+        if let Some((revocations, _)) = self.read_revocations(user).await {
+            known.learn(revocations, Some(began));
+        }
+    }
+
+    async fn read_revocations(&self, user: &User) -> Option<(Vec<Revocation>, Context)> {
+        let (partition, sort_key) = item_of(user)?;
+        let key = ItemKey { partition: partition.hash, sort_key };
+        let render = |item: &Item<'_>| {
+            let values = item.values().into_iter().filter_map(Value::bytes);
+            let lists: Result<Vec<Vec<Revocation>>, _> = values.map(decode).collect();
+            Some((lists.ok()?.concat(), item.token_context()))
+        };
+        self.non_monotonic().read_item(&partition, &key, ITEM_BYTES_MAX_DEFAULT, render).await.ok()?.0
+    }
+}
+
+fn item_of((key, prefix): &User) -> Option<(Partition, SortKey)> {
+    let hash = Partition::new(BucketId([0; 32]), PartitionKey::new(key.as_str()).ok()?).hash;
+    let bucket = BucketId([hash.0, *b"revocation store"].concat().try_into().ok()?);
+    let (name, sort_key) = prefix.as_ref().map_or(("/", "all"), |prefix| (prefix.as_str(), "r"));
+    Some((Partition::new(bucket, PartitionKey::new(name).ok()?), SortKey::new(sort_key).ok()?))
+}
