@@ -71,6 +71,11 @@ pub(super) enum AdminError {
     #[error("the token is unknown, has expired, or its scope does not cover this call")]
     TokenRefused,
     #[error(
+        "this node has not heard from a majority lately, so the token may have been deleted: use another node, or this \
+         node's socket or `admin_token`"
+    )]
+    CutOff,
+    #[error(
         "a browser may not use this host name without TLS: use HTTPS or the node's IP address, or add the name to \
          `allowed_hosts` in section [admin]"
     )]
@@ -119,7 +124,9 @@ impl AdminError {
             | AdminError::KeyAmbiguous { .. }
             | AdminError::TokenAmbiguous { .. } => bad_request,
             AdminError::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "RequestTimeout"),
-            AdminError::ShareUsedUp => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
+            AdminError::ShareUsedUp | AdminError::CutOff => {
+                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
+            }
             AdminError::NoBucketFound(_) => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             AdminError::NoKeyFound(_) => (StatusCode::NOT_FOUND, "NoSuchAccessKey"),
             AdminError::NoTokenFound(_) => (StatusCode::NOT_FOUND, "NoSuchAdminToken"),

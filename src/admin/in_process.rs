@@ -62,9 +62,12 @@ impl InProcessClient {
 
     /// Fails unless the login's scope has this name now.
     pub(crate) fn require(&self, name: &str) -> Result<(), CallFailure> {
-        self.caller(name).map(drop).map_err(|error| CallFailure {
-            status: error.status(),
-            message: format!("this needs {name} in the scope of your admin token"),
+        self.caller(name).map(drop).map_err(|error| match error {
+            AdminError::TokenRefused => CallFailure {
+                status: error.status(),
+                message: format!("this needs {name} in the scope of your admin token"),
+            },
+            other => other.into(),
         })
     }
 
@@ -127,8 +130,7 @@ impl InProcessClient {
     }
 
     fn caller(&self, name: &str) -> Result<Caller, AdminError> {
-        self.login
-            .authorise(name, &self.admin.control.snapshot(), cluster_now())
-            .ok_or(AdminError::TokenRefused)
+        let caller = self.login.authorise(name, &self.admin.control.snapshot(), cluster_now());
+        self.admin.if_current(caller.ok_or(AdminError::TokenRefused)?)
     }
 }

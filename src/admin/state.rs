@@ -85,8 +85,16 @@ impl Admin {
     ) -> Result<Caller, AdminError> {
         match self.access {
             ListenerAuth::Socket => Ok(Caller::Operator),
-            ListenerAuth::Port => self.tokens.check(name, audience, headers, &self.control.snapshot(), now),
+            ListenerAuth::Port => {
+                self.if_current(self.tokens.check(name, audience, headers, &self.control.snapshot(), now)?)
+            }
         }
+    }
+
+    /// A token of the control plane is as good as an access key: only while the node serves.
+    pub(super) fn if_current(&self, caller: Caller) -> Result<Caller, AdminError> {
+        let is_stale = matches!(caller, Caller::Token { .. }) && !self.control.serves();
+        if is_stale { Err(AdminError::CutOff) } else { Ok(caller) }
     }
 }
 

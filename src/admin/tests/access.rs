@@ -38,6 +38,42 @@ async fn every_live_token_can_read_its_own_details() {
 }
 
 #[actix_rt::test]
+async fn a_node_that_restarts_without_a_majority_takes_no_token_that_may_have_been_deleted() {
+    use sha2::{Digest, Sha256};
+    use troupe_control::layout::LayoutVersion;
+    use troupe_control::{AdminTokenId, AdminTokenState, ControlState, Latest, Lifetime};
+
+    let id = AdminTokenId([5; 12]);
+    let secret = format!("{id}.secret");
+    let token = AdminTokenState {
+        secret_sha256: Sha256::digest(&secret).into(),
+        created_ms: 1,
+        name: Latest::unset("all".parse().unwrap()),
+        expires_ms: Latest::unset(None),
+        scope: Latest::unset(vec!["*".to_owned()]),
+        creators: Vec::new(),
+    };
+    let role = StagedRole::Assign(NodeRole {
+        zone: "z".to_owned(),
+        capacity_bytes: Some(1_000_000),
+        tags: Vec::new(),
+    });
+    for (nodes, expected) in [(&[NODE][..], 200), (&[NODE, PEER, NodeId([0xcc; 32])], 503)] {
+        let roles = nodes.iter().map(|node| (node, &role));
+        let version = LayoutVersion::empty().next(roles, LayoutParameters::replicated(1)).unwrap();
+        let state = ControlState {
+            electorate: 1,
+            layouts: [(1, Arc::new(version))].into(),
+            admin_tokens: [(id, Lifetime::Live(token.clone()))].into(),
+            ..ControlState::default()
+        };
+        let api = Api::on_rows(&state.to_rows(), ListenerAuth::Port, tokens()).await;
+        assert_eq!(status(&api, "/v2/ListKeys", Some(&secret)).await, expected);
+        assert_eq!(status(&api, "/v2/ListKeys", Some("root")).await, 200);
+    }
+}
+
+#[actix_rt::test]
 async fn metrics_have_a_token_of_their_own() {
     let api = Api::new(ListenerAuth::Port, tokens()).await;
     assert_eq!(status(&api, "/metrics", Some("numbers")).await, 200);

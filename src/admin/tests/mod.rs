@@ -253,6 +253,15 @@ impl Api {
     }
 
     pub(super) async fn without_layout(access: ListenerAuth, tokens: PortTokens) -> Api {
+        Api::on_rows(&[], access, tokens).await
+    }
+
+    /// The API of a node that starts with these rows, and reaches no peer.
+    pub(super) async fn on_rows(
+        rows: &[troupe_control::Row],
+        access: ListenerAuth,
+        tokens: PortTokens,
+    ) -> Api {
         let options = ControlOptions {
             node: NODE,
             first_parameters: LayoutParameters::replicated(1),
@@ -264,7 +273,7 @@ impl Api {
         let store = Arc::new(memory_store(Epoch(1)));
         let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));
         let control = Control::start(
-            &[],
+            rows,
             LaneHandle::new(lane.recipient()),
             NoPeers::peers(),
             Box::new(|_, _| ()),
