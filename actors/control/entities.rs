@@ -301,10 +301,4 @@ impl ClusterFormat {
         }
         self.target.clamp(program.oldest, program.newest)
     }
-
-    /// The merged value if `other` changes this one, and otherwise the default, which has no row.
-    pub(super) fn gain(self, mut other: ClusterFormat) -> ClusterFormat {
-        other.merge_with(&self);
-        if other == self { ClusterFormat::default() } else { other }
-    }
 }

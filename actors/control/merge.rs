@@ -1,5 +1,5 @@
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 
 /// State that replicas can change independently and then merge.
@@ -131,5 +131,17 @@ impl<T: Clone + Merge> Merge for Option<T> {
             (Some(mine), Some(theirs)) => mine.merge_with(theirs),
             (None, Some(theirs)) => *self = Some(theirs.clone()),
         }
+    }
+}
+
+impl<T: Clone + Ord> Merge for BTreeSet<T> {
+    fn merge_with(&mut self, other: &BTreeSet<T>) {
+        self.extend(other.iter().cloned());
+    }
+}
+
+impl Merge for u64 {
+    fn merge_with(&mut self, other: &u64) {
+        *self = (*self).max(*other);
     }
 }

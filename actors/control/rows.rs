@@ -2,47 +2,25 @@
 //!
 //! ```text
 //! key                                value: format (1) ‖ postcard of
-//! 02 ‖ bucket id[32]                 Lifetime<BucketState>
-//! 03 ‖ alias                         Latest<Option<BucketId>>
-//! 04 ‖ key id                        Lifetime<KeyState>
-//! 05 ‖ key id ‖ alias                Latest<Option<BucketId>>
-//! 06 ‖ key id ‖ bucket id[32]        PermissionState
-//! 07 ‖ admin token id[12]            Lifetime<AdminTokenState>
-//! 08 ‖ number u64 BE                 LayoutVersion
-//! 09 ‖ node id[32]                   Latest<StagedRole>
-//! 0a                                 Latest<ParameterChanges>
-//! 0b ‖ node id[32]                   Latest<Incarnation>
-//! 0c ‖ node id[32] ‖ u64 BE          Tracker of this incarnation
-//! 0d ‖ node id[32]                   Skipped
+//! kind ‖ postcard of the id          the entity: `kinds!` below names the field of `ControlState` for each kind
 //! 0e ‖ SHA-256 of the secret[8]      ClusterSecret
-//! 0f ‖ bucket id[32]                 Latest<Closing>
-//! 10 ‖ bucket id[32]                 Latest<Quotas>
-//! 11 ‖ text                          empty: marks the text as provisioned
-//! 12                                 the number u64 of the layout version whose storage nodes vote
-//! 13 ‖ number u64 BE                 LayoutSignature
-//! 14                                 Latest<Option<u64>>: the layout version that the nodes withdrew by themselves
-//! 15 ‖ 01 ‖ postcard of Imported     empty: marks a key or a bucket as imported
-//! 16                                 the import revision u64
-//! 17 ‖ key id                        Latest<Limits>
-//! 18 ‖ (00 | 01 ‖ key id)            u64: all temporary credentials of every key, or of this one, are revoked up to this time
-//! 19                                 ClusterFormat; missing while both versions are the first
 //! 80                                 Acceptor: local, never sent
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
 //! ```
 //!
+//! A member of a set has no entity. A single value has no id, and no row while it is the default.
 //! `names.rs` has the form of a key id. A row whose value is empty was dropped: it counts as missing.
 
 use super::decree::Acceptor;
 use super::entities::{ClusterFormat, ClusterSecret, Secrets};
-use super::merge::Merge;
-use super::names::{AdminTokenId, Alias, KeyId};
+use super::merge::{Latest, Merge};
 use super::state::ControlState;
-use crate::layout::{Incarnation, LayoutVersion, Tracker};
+use crate::layout::{LayoutVersion, Tracker};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
-use troupe_base::ids::{BucketId, ClusterId, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::ids::ClusterId;
 
 /// A row's key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -63,30 +41,74 @@ pub enum RowError {
 /// The format of every row's value so far.
 const FORMAT: u8 = 1;
 
-const BUCKET: u8 = 2;
-const GLOBAL_ALIAS: u8 = 3;
-const KEY: u8 = 4;
-const LOCAL_ALIAS: u8 = 5;
-const PERMISSION: u8 = 6;
-const ADMIN_TOKEN: u8 = 7;
-const LAYOUT: u8 = 8;
-const STAGED_ROLE: u8 = 9;
-const STAGED_PARAMETERS: u8 = 10;
-const INCARNATION: u8 = 11;
-const TRACKER: u8 = 12;
-const SKIPPED: u8 = 13;
-const CLUSTER_SECRET: u8 = 14;
-const CLOSING: u8 = 15;
-const QUOTAS: u8 = 16;
-const PROVISIONED: u8 = 17;
-const ELECTORATE: u8 = 18;
-const LAYOUT_SIGNATURE: u8 = 19;
-const WITHDRAWN: u8 = 20;
-const IMPORTED: u8 = 21;
-const IMPORT_REVISION: u8 = 22;
-const KEY_LIMITS: u8 = 23;
-const REVOKED_UP_TO: u8 = 24;
-const CLUSTER_FORMAT: u8 = 25;
+/// Defines the kinds of rows, and all that is done for each field of [`ControlState`].
+macro_rules! kinds {
+    ($($name:ident = $kind:literal: $field:ident,)*) => {
+        $(const $name: u8 = $kind;)*
+
+        impl ControlState {
+            /// The entities that merging `other` would change, with their merged values. Their rows are the ones to persist.
+            pub fn gain(&self, other: &ControlState) -> ControlState {
+                ControlState { $($field: self.$field.gain(&other.$field),)* }
+            }
+
+            /// The rows of every entity in this state or delta.
+            pub fn to_rows(&self) -> Vec<Row> {
+                let mut rows = Vec::new();
+                $(rows.extend(self.$field.rows().map(|(id, value)| ([&[$name], &id[..]].concat(), value)));)*
+                rows
+            }
+
+            /// The value of one row; `None` if this state does not have its entity.
+            pub(super) fn to_row(&self, key: &[u8]) -> Option<Vec<u8>> {
+                match key {
+                    $([$name, id @ ..] => self.$field.row(id),)*
+                    _ => None,
+                }
+            }
+
+            fn read_field(&mut self, kind: u8, id: &[u8], body: &[u8]) -> Option<()> {
+                match kind {
+                    $($name => self.$field.read(id, body),)*
+                    _ => None,
+                }
+            }
+        }
+
+        impl Merge for ControlState {
+            fn merge_with(&mut self, other: &ControlState) {
+                $(self.$field.merge_with(&other.$field);)*
+            }
+        }
+    };
+}
+
+kinds! {
+    BUCKET = 0x02: buckets,
+    GLOBAL_ALIAS = 0x03: global_aliases,
+    KEY = 0x04: keys,
+    LOCAL_ALIAS = 0x05: local_aliases,
+    PERMISSION = 0x06: permissions,
+    ADMIN_TOKEN = 0x07: admin_tokens,
+    LAYOUT = 0x08: layouts,
+    STAGED_ROLE = 0x09: staged_roles,
+    STAGED_PARAMETERS = 0x0a: staged_parameters,
+    INCARNATION = 0x0b: incarnations,
+    TRACKER = 0x0c: trackers,
+    SKIPPED = 0x0d: skipped,
+    CLUSTER_SECRET = 0x0e: secrets,
+    CLOSING = 0x0f: closing,
+    QUOTAS = 0x10: quotas,
+    PROVISIONED = 0x11: provisioned,
+    ELECTORATE = 0x12: electorate,
+    LAYOUT_SIGNATURE = 0x13: layout_signatures,
+    WITHDRAWN = 0x14: withdrawn,
+    IMPORTED = 0x15: imported,
+    IMPORT_REVISION = 0x16: import_revision,
+    KEY_LIMITS = 0x17: key_limits,
+    REVOKED_UP_TO = 0x18: revoked_up_to_ms,
+    CLUSTER_FORMAT = 0x19: format,
+}
 
 /// The last kind that this version knows.
 const KIND_MAX: u8 = CLUSTER_FORMAT;
@@ -98,12 +120,12 @@ const POSITION: u8 = 0x81;
 
 /// The row of what this node promised and accepted.
 pub(super) fn acceptor_row(acceptor: &Acceptor) -> Row {
-    (key(ACCEPTOR, &[]), value(acceptor))
+    (vec![ACCEPTOR], value(acceptor))
 }
 
 /// The row that records which decrees this node holds.
 pub(super) fn position_row(position: DecreePosition) -> Row {
-    (key(POSITION, &[]), [&[FORMAT][..], &position.encode()].concat())
+    (vec![POSITION], [&[FORMAT][..], &position.encode()].concat())
 }
 
 /// Whether a row is local to this node.
@@ -138,89 +160,6 @@ pub(super) fn is_kept_before_layout(key: &[u8]) -> bool {
 }
 
 impl ControlState {
-    /// The rows of every entity in this state or delta.
-    pub fn to_rows(&self) -> Vec<Row> {
-        self.keys().into_iter().filter_map(|key| self.to_row(&key).map(|value| (key, value))).collect()
-    }
-
-    /// The keys of all rows.
-    fn keys(&self) -> Vec<Vec<u8>> {
-        let mut keys = Vec::new();
-        keys.extend(self.secrets.iter().map(|secret| key(CLUSTER_SECRET, &[&secret_name(secret)])));
-        keys.extend(self.closing.keys().map(|bucket| key(CLOSING, &[&bucket.0])));
-        keys.extend(self.quotas.keys().map(|bucket| key(QUOTAS, &[&bucket.0])));
-        keys.extend(self.buckets.keys().map(|bucket| key(BUCKET, &[&bucket.0])));
-        keys.extend(self.global_aliases.keys().map(|alias| key(GLOBAL_ALIAS, &[alias.as_str().as_bytes()])));
-        keys.extend(self.keys.keys().map(|id| key(KEY, &[&key_id(id)])));
-        keys.extend(self.key_limits.keys().map(|id| key(KEY_LIMITS, &[&key_id(id)])));
-        keys.extend(self.revoked_up_to_ms.keys().map(|id| key(REVOKED_UP_TO, &[&key_id(id)])));
-        let local = self.local_aliases.keys();
-        keys.extend(local.map(|(id, alias)| key(LOCAL_ALIAS, &[&key_id(id), alias.as_str().as_bytes()])));
-        keys.extend(self.permissions.keys().map(|(id, bucket)| key(PERMISSION, &[&key_id(id), &bucket.0])));
-        keys.extend(self.admin_tokens.keys().map(|id| key(ADMIN_TOKEN, &[&id.0])));
-        keys.extend(self.layouts.keys().map(|number| key(LAYOUT, &[&number.to_be_bytes()])));
-        keys.extend(
-            self.layout_signatures.keys().map(|number| key(LAYOUT_SIGNATURE, &[&number.to_be_bytes()])),
-        );
-        keys.extend(self.staged_roles.keys().map(|node| key(STAGED_ROLE, &[&node.0])));
-        keys.extend(self.staged_parameters.iter().map(|_| key(STAGED_PARAMETERS, &[])));
-        keys.extend(self.incarnations.keys().map(|node| key(INCARNATION, &[&node.0])));
-        let trackers = self.trackers.keys();
-        keys.extend(trackers.map(|(node, now)| key(TRACKER, &[&node.0, &now.0.to_be_bytes()])));
-        keys.extend(self.skipped.keys().map(|node| key(SKIPPED, &[&node.0])));
-        keys.extend(self.withdrawn.iter().map(|_| key(WITHDRAWN, &[])));
-        keys.extend(self.provisioned.iter().map(|what| key(PROVISIONED, &[what.as_bytes()])));
-        keys.extend(self.imported.iter().map(|mark| key(IMPORTED, &[&value(mark)])));
-        keys.extend((self.import_revision > 0).then(|| key(IMPORT_REVISION, &[])));
-        keys.extend((self.electorate > 0).then(|| key(ELECTORATE, &[])));
-        keys.extend((self.format != ClusterFormat::default()).then(|| key(CLUSTER_FORMAT, &[])));
-        keys
-    }
-
-    /// The value of one row; `None` if this state does not have its entity.
-    pub(super) fn to_row(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let (kind, id) = key.split_first()?;
-        match *kind {
-            CLUSTER_SECRET => self.secrets.iter().find(|secret| secret_name(secret) == id).map(value),
-            CLOSING => self.closing.get(&BucketId(fixed(id)?)).map(value),
-            QUOTAS => self.quotas.get(&BucketId(fixed(id)?)).map(value),
-            BUCKET => self.buckets.get(&BucketId(fixed(id)?)).map(value),
-            GLOBAL_ALIAS => self.global_aliases.get(&alias(id)?).map(value),
-            KEY => self.keys.get(&read::<KeyId>(id)?).map(value),
-            LOCAL_ALIAS => {
-                let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
-                self.local_aliases.get(&(key, alias(rest)?)).map(value)
-            }
-            PERMISSION => {
-                let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
-                self.permissions.get(&(key, BucketId(fixed(rest)?))).map(value)
-            }
-            KEY_LIMITS => self.key_limits.get(&read::<KeyId>(id)?).map(value),
-            REVOKED_UP_TO => self.revoked_up_to_ms.get(&read::<Option<KeyId>>(id)?).map(value),
-            ADMIN_TOKEN => self.admin_tokens.get(&AdminTokenId(fixed(id)?)).map(value),
-            LAYOUT => {
-                self.layouts.get(&u64::from_be_bytes(fixed(id)?)).map(|version| value(version.as_ref()))
-            }
-            LAYOUT_SIGNATURE => self.layout_signatures.get(&u64::from_be_bytes(fixed(id)?)).map(value),
-            STAGED_ROLE => self.staged_roles.get(&NodeId(fixed(id)?)).map(value),
-            STAGED_PARAMETERS => self.staged_parameters.as_ref().map(value),
-            INCARNATION => self.incarnations.get(&NodeId(fixed(id)?)).map(value),
-            TRACKER => {
-                let (node, rest) = id.split_first_chunk()?;
-                let incarnation = Incarnation(u64::from_be_bytes(fixed(rest)?));
-                self.trackers.get(&(NodeId(*node), incarnation)).map(value)
-            }
-            SKIPPED => self.skipped.get(&NodeId(fixed(id)?)).map(value),
-            WITHDRAWN => self.withdrawn.as_ref().map(value),
-            PROVISIONED => self.provisioned.contains(std::str::from_utf8(id).ok()?).then(|| value(&())),
-            IMPORTED => self.imported.contains(&read(id.strip_prefix(&[FORMAT])?)?).then(|| value(&())),
-            IMPORT_REVISION => (self.import_revision > 0).then(|| value(&self.import_revision)),
-            ELECTORATE => (self.electorate > 0).then(|| value(&self.electorate)),
-            CLUSTER_FORMAT => (self.format != ClusterFormat::default()).then(|| value(&self.format)),
-            _ => None,
-        }
-    }
-
     /// Reads what [`ControlState::to_rows`] wrote.
     ///
     /// Local rows are skipped.
@@ -257,68 +196,115 @@ impl ControlState {
     }
 
     fn read_entity(&mut self, kind: u8, id: &[u8], body: &[u8]) -> Option<()> {
-        match kind {
-            CLUSTER_SECRET if id.len() == SECRET_NAME_BYTES => self.read_secret(body)?,
-            CLOSING => _ = self.closing.insert(BucketId(fixed(id)?), read(body)?),
-            QUOTAS => _ = self.quotas.insert(BucketId(fixed(id)?), read(body)?),
-            BUCKET => _ = self.buckets.insert(BucketId(fixed(id)?), read(body)?),
-            GLOBAL_ALIAS => _ = self.global_aliases.insert(alias(id)?, read(body)?),
-            KEY => _ = self.keys.insert(read::<KeyId>(id)?, read(body)?),
-            LOCAL_ALIAS => {
-                let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
-                self.local_aliases.insert((key, alias(rest)?), read(body)?);
-            }
-            PERMISSION => {
-                let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
-                self.permissions.insert((key, BucketId(fixed(rest)?)), read(body)?);
-            }
-            KEY_LIMITS => _ = self.key_limits.insert(read::<KeyId>(id)?, read(body)?),
-            REVOKED_UP_TO => _ = self.revoked_up_to_ms.insert(read(id)?, read(body)?),
-            ADMIN_TOKEN => _ = self.admin_tokens.insert(AdminTokenId(fixed(id)?), read(body)?),
-            LAYOUT => return self.read_layout(id, body),
-            LAYOUT_SIGNATURE => {
-                self.layout_signatures.insert(u64::from_be_bytes(fixed(id)?), read(body)?);
-            }
-            STAGED_ROLE => _ = self.staged_roles.insert(NodeId(fixed(id)?), read(body)?),
-            STAGED_PARAMETERS if id.is_empty() => self.staged_parameters = Some(read(body)?),
-            INCARNATION => _ = self.incarnations.insert(NodeId(fixed(id)?), read(body)?),
-            TRACKER => {
-                let (node, rest) = id.split_first_chunk()?;
-                let incarnation = Incarnation(u64::from_be_bytes(fixed(rest)?));
-                let mut tracker = Tracker::default();
-                tracker.join(&read(body)?);
-                self.trackers.insert((NodeId(*node), incarnation), tracker);
-            }
-            SKIPPED => _ = self.skipped.insert(NodeId(fixed(id)?), read(body)?),
-            WITHDRAWN if id.is_empty() => self.withdrawn = Some(read(body)?),
-            PROVISIONED => {
-                let what = std::str::from_utf8(id).ok()?;
-                read::<()>(body)?;
-                self.provisioned.insert(what.to_owned());
-            }
-            IMPORTED if body.is_empty() => _ = self.imported.insert(read(id.strip_prefix(&[FORMAT])?)?),
-            IMPORT_REVISION if id.is_empty() => self.import_revision = read(body)?,
-            ELECTORATE if id.is_empty() => self.electorate = read(body)?,
-            CLUSTER_FORMAT if id.is_empty() => self.format.merge_with(&read(body)?),
-            _ => return None,
-        }
+        let is_sound = match kind {
+            LAYOUT => read::<LayoutVersion>(body)
+                .is_some_and(|version| read(id) == Some(version.number) && version.assignment.is_sound()),
+            TRACKER => read::<Tracker>(body)
+                .is_some_and(|tracker| tracker.synced.keys().all(|version| *version > tracker.retired)),
+            _ => true,
+        };
+        is_sound.then(|| self.read_field(kind, id, body))?
+    }
+}
+
+/// A field of [`ControlState`], as rows. Their keys lack the kind here.
+trait Field {
+    fn rows(&self) -> impl Iterator<Item = Row>;
+
+    fn row(&self, id: &[u8]) -> Option<Vec<u8>> {
+        self.rows().find(|(own, _)| own == id).map(|(_, value)| value)
+    }
+
+    fn read(&mut self, id: &[u8], body: &[u8]) -> Option<()>;
+
+    /// See [`ControlState::gain`].
+    fn gain(&self, other: &Self) -> Self;
+}
+
+impl<K, V> Field for BTreeMap<K, V>
+where
+    K: Clone + Ord + Serialize + DeserializeOwned,
+    V: Clone + Merge + PartialEq + Serialize + DeserializeOwned,
+{
+    fn rows(&self) -> impl Iterator<Item = Row> {
+        self.iter().map(|(id, entity)| (encode(id, Vec::new()), value(entity)))
+    }
+
+    fn row(&self, id: &[u8]) -> Option<Vec<u8>> {
+        self.get(&read::<K>(id)?).map(value)
+    }
+
+    fn read(&mut self, id: &[u8], body: &[u8]) -> Option<()> {
+        self.insert(read(id)?, read(body)?);
         Some(())
     }
 
-    fn read_secret(&mut self, body: &[u8]) -> Option<()> {
-        self.secrets.merge_with(&Secrets::from_iter([read::<ClusterSecret>(body)?]));
+    fn gain(&self, other: &Self) -> Self {
+        let gained = |(id, theirs): (&K, &V)| {
+            let entity = self.get(id).map_or_else(|| Some(theirs.clone()), |mine| changed(mine, theirs))?;
+            Some((id.clone(), entity))
+        };
+        other.iter().filter_map(gained).collect()
+    }
+}
+
+impl<K: Clone + Ord + Serialize + DeserializeOwned> Field for BTreeSet<K> {
+    fn rows(&self) -> impl Iterator<Item = Row> {
+        self.iter().map(|id| (encode(id, Vec::new()), value(&())))
+    }
+
+    fn row(&self, id: &[u8]) -> Option<Vec<u8>> {
+        self.contains(&read::<K>(id)?).then(|| value(&()))
+    }
+
+    fn read(&mut self, id: &[u8], body: &[u8]) -> Option<()> {
+        self.insert(read::<()>(body).and(read(id))?);
         Some(())
     }
 
-    fn read_layout(&mut self, id: &[u8], body: &[u8]) -> Option<()> {
-        let number = u64::from_be_bytes(fixed(id)?);
-        let version: LayoutVersion = read(body)?;
-        if version.number != number || !version.assignment.is_sound() {
-            return None;
-        }
-        self.layouts.insert(number, Arc::new(version));
-        Some(())
+    fn gain(&self, other: &Self) -> Self {
+        other - self
     }
+}
+
+trait SingleValue: Clone + Default + Merge + PartialEq + Serialize + DeserializeOwned {}
+impl SingleValue for u64 {}
+impl SingleValue for ClusterFormat {}
+impl<T: Clone + Ord + Serialize + DeserializeOwned> SingleValue for Option<Latest<T>> {}
+
+impl<T: SingleValue> Field for T {
+    fn rows(&self) -> impl Iterator<Item = Row> {
+        (*self != T::default()).then(|| (Vec::new(), value(self))).into_iter()
+    }
+
+    fn read(&mut self, id: &[u8], body: &[u8]) -> Option<()> {
+        id.is_empty().then_some(read(body)?).map(|single| self.merge_with(&single))
+    }
+
+    fn gain(&self, other: &T) -> T {
+        changed(self, other).unwrap_or_default()
+    }
+}
+
+impl Field for Secrets {
+    fn rows(&self) -> impl Iterator<Item = Row> {
+        self.iter().map(|secret| (secret_name(secret).to_vec(), value(secret)))
+    }
+
+    fn read(&mut self, _: &[u8], body: &[u8]) -> Option<()> {
+        read(body).map(|secret| self.merge_with(&Secrets::from_iter([secret])))
+    }
+
+    fn gain(&self, other: &Secrets) -> Secrets {
+        changed(self, other).unwrap_or_default().without(self)
+    }
+}
+
+/// The merge of the two, unless that is `mine`.
+fn changed<T: Clone + Merge + PartialEq>(mine: &T, theirs: &T) -> Option<T> {
+    let mut merged = theirs.clone();
+    merged.merge_with(mine);
+    (merged != *mine).then_some(merged)
 }
 
 /// Length of the hash prefix that identifies a secret.
@@ -359,17 +345,13 @@ fn local_row<T>(rows: &[Row], kind: u8, read: impl Fn(&[u8]) -> Option<T>) -> Re
     read(body).map(Some).ok_or_else(corrupt)
 }
 
-fn key(kind: u8, id: &[&[u8]]) -> Vec<u8> {
-    std::iter::once(kind).chain(id.iter().flat_map(|part| part.iter().copied())).collect()
-}
-
-fn key_id(id: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(id).expect("a vector takes every byte")
+fn encode(part: &impl Serialize, before: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(part, before)
+        .expect("a vector takes every byte, and every map and sequence knows its length")
 }
 
 fn value(entity: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(entity, vec![FORMAT])
-        .expect("a vector takes every byte, and every map and sequence knows its length")
+    encode(entity, vec![FORMAT])
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
@@ -377,14 +359,6 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
         Ok((entity, [])) => Some(entity),
         Ok(_) | Err(_) => None,
     }
-}
-
-fn fixed<const N: usize>(id: &[u8]) -> Option<[u8; N]> {
-    id.try_into().ok()
-}
-
-fn alias(id: &[u8]) -> Option<Alias> {
-    std::str::from_utf8(id).ok()?.parse().ok()
 }
 
 /// A node's cluster and last decree. Persisted in the same transaction as the decree's rows.

@@ -80,12 +80,6 @@ impl Merge for LayoutSignature {
     }
 }
 
-impl Merge for u64 {
-    fn merge_with(&mut self, other: &u64) {
-        *self = (*self).max(*other);
-    }
-}
-
 impl Merge for Tracker {
     fn merge_with(&mut self, other: &Tracker) {
         self.join(other);
@@ -95,35 +89,6 @@ impl Merge for Tracker {
 impl Merge for Skipped {
     fn merge_with(&mut self, other: &Skipped) {
         self.join(other);
-    }
-}
-
-impl Merge for ControlState {
-    fn merge_with(&mut self, other: &ControlState) {
-        self.secrets.merge_with(&other.secrets);
-        self.buckets.merge_with(&other.buckets);
-        self.closing.merge_with(&other.closing);
-        self.quotas.merge_with(&other.quotas);
-        self.global_aliases.merge_with(&other.global_aliases);
-        self.keys.merge_with(&other.keys);
-        self.key_limits.merge_with(&other.key_limits);
-        self.revoked_up_to_ms.merge_with(&other.revoked_up_to_ms);
-        self.local_aliases.merge_with(&other.local_aliases);
-        self.permissions.merge_with(&other.permissions);
-        self.admin_tokens.merge_with(&other.admin_tokens);
-        self.layouts.merge_with(&other.layouts);
-        self.layout_signatures.merge_with(&other.layout_signatures);
-        self.staged_roles.merge_with(&other.staged_roles);
-        self.staged_parameters.merge_with(&other.staged_parameters);
-        self.incarnations.merge_with(&other.incarnations);
-        self.trackers.merge_with(&other.trackers);
-        self.skipped.merge_with(&other.skipped);
-        self.withdrawn.merge_with(&other.withdrawn);
-        self.provisioned.extend(other.provisioned.iter().cloned());
-        self.imported.extend(&other.imported);
-        self.import_revision = self.import_revision.max(other.import_revision);
-        self.electorate = self.electorate.max(other.electorate);
-        self.format.merge_with(&other.format);
     }
 }
 
@@ -158,47 +123,6 @@ impl ControlState {
             newest = Some(version);
         }
         proven
-    }
-
-    /// The entities that merging `other` would change, with their merged values. Their rows are the ones to persist.
-    pub fn gain(&self, other: &ControlState) -> ControlState {
-        let mut secrets = self.secrets.clone();
-        secrets.merge_with(&other.secrets);
-        let mut staged_parameters = other.staged_parameters.clone();
-        staged_parameters.merge_with(&self.staged_parameters);
-        let mut withdrawn = other.withdrawn.clone();
-        withdrawn.merge_with(&self.withdrawn);
-        ControlState {
-            secrets: secrets.without(&self.secrets),
-            buckets: gained(&self.buckets, &other.buckets),
-            closing: gained(&self.closing, &other.closing),
-            quotas: gained(&self.quotas, &other.quotas),
-            global_aliases: gained(&self.global_aliases, &other.global_aliases),
-            keys: gained(&self.keys, &other.keys),
-            key_limits: gained(&self.key_limits, &other.key_limits),
-            revoked_up_to_ms: gained(&self.revoked_up_to_ms, &other.revoked_up_to_ms),
-            local_aliases: gained(&self.local_aliases, &other.local_aliases),
-            permissions: gained(&self.permissions, &other.permissions),
-            admin_tokens: gained(&self.admin_tokens, &other.admin_tokens),
-            layouts: gained(&self.layouts, &other.layouts),
-            layout_signatures: gained(&self.layout_signatures, &other.layout_signatures),
-            staged_roles: gained(&self.staged_roles, &other.staged_roles),
-            staged_parameters: staged_parameters
-                .filter(|merged| Some(merged) != self.staged_parameters.as_ref()),
-            incarnations: gained(&self.incarnations, &other.incarnations),
-            trackers: gained(&self.trackers, &other.trackers),
-            skipped: gained(&self.skipped, &other.skipped),
-            withdrawn: withdrawn.filter(|merged| Some(merged) != self.withdrawn.as_ref()),
-            provisioned: other.provisioned.difference(&self.provisioned).cloned().collect(),
-            imported: other.imported.difference(&self.imported).copied().collect(),
-            import_revision: if other.import_revision > self.import_revision {
-                other.import_revision
-            } else {
-                0
-            },
-            electorate: if other.electorate > self.electorate { other.electorate } else { 0 },
-            format: self.format.gain(other.format),
-        }
     }
 
     /// The layout that requests are routed by: the live versions, according to the nodes' trackers.
@@ -272,23 +196,6 @@ impl ControlState {
         let stamps = stamps.chain(self.key_limits.values().map(Latest::stamp));
         stamps.chain(quotas).chain(self.withdrawn.iter().map(Latest::stamp))
     }
-}
-
-fn gained<K: Clone + Ord, V: Clone + Merge + PartialEq>(
-    mine: &BTreeMap<K, V>,
-    theirs: &BTreeMap<K, V>,
-) -> BTreeMap<K, V> {
-    let merged = theirs.iter().map(|(key, theirs)| {
-        let mut merged = theirs.clone();
-        if let Some(mine) = mine.get(key) {
-            merged.merge_with(mine);
-        }
-        (key, merged)
-    });
-    merged
-        .filter(|(key, merged)| mine.get(key) != Some(merged))
-        .map(|(key, merged)| (key.clone(), merged))
-        .collect()
 }
 
 // Signature chains, with which a lagging node verifies newer layout versions from any peer.

@@ -71,11 +71,15 @@ fn the_quotas_of_a_bucket() {
 #[test]
 fn aliases_global_and_local() {
     let target = Latest::new(AT, Some(BUCKET));
-    check(with(|d| _ = d.global_aliases.insert(alias("abc"), target.clone())), "03 616263", "01 S 01 B");
-    check(with(|d| _ = d.global_aliases.insert(alias("abc"), Latest::new(AT, None))), "03 616263", "01 S 00");
+    check(with(|d| _ = d.global_aliases.insert(alias("abc"), target.clone())), "03 03616263", "01 S 01 B");
+    check(
+        with(|d| _ = d.global_aliases.insert(alias("abc"), Latest::new(AT, None))),
+        "03 03616263",
+        "01 S 00",
+    );
     check(
         with(|d| _ = d.local_aliases.insert((KEY, alias("abc")), target)),
-        &format!("05 {} 616263", "11".repeat(12)),
+        &format!("05 {} 03616263", "11".repeat(12)),
         "01 S 01 B",
     );
 }
@@ -162,8 +166,8 @@ fn staged_layout_changes() {
         leader_zones: Some(["z".to_owned()].into()),
     };
     let stage = |changes| with(|d| d.staged_parameters = Some(Latest::new(AT, changes)));
-    check(stage(parameters), "0a", "01 S 01 01 02 01 03 01 01 01 01 01 7a");
-    check(stage(ParameterChanges::default()), "0a", "01 S 00 00 00 00");
+    check(stage(parameters), "0a", "01 01 S 01 01 02 01 03 01 01 01 01 01 7a");
+    check(stage(ParameterChanges::default()), "0a", "01 01 S 00 00 00 00");
 }
 
 #[test]
@@ -179,12 +183,12 @@ fn how_far_nodes_are_with_a_layout() {
     let tracker = Tracker { acked: 4, released: 3, retired: 2, synced: [(4, shards)].into() };
     check(
         with(|d| _ = d.trackers.insert((NODE, incarnation), tracker)),
-        &format!("0c {node} 0000000000000007"),
+        &format!("0c {node} 07"),
         &format!("01 04 03 02 01 04 01 {}", "00".repeat(15)),
     );
     let skipped = Skipped { acked: 4, synced: 3 };
     check(with(|d| _ = d.skipped.insert(NODE, skipped)), &format!("0d {node}"), "01 04 03");
-    check(with(|d| d.withdrawn = Some(Latest::new(AT, Some(2)))), "14", "01 S 01 02");
+    check(with(|d| d.withdrawn = Some(Latest::new(AT, Some(2)))), "14", "01 01 S 01 02");
 }
 
 #[test]
@@ -200,13 +204,13 @@ fn a_row_of_a_newer_version_is_refused_rather_than_misread() {
 
 #[test]
 fn what_was_provisioned_and_who_votes() {
-    check(with(|d| _ = d.provisioned.insert("key x".to_owned())), "11 6b65792078", "01");
+    check(with(|d| _ = d.provisioned.insert("key x".to_owned())), "11 056b65792078", "01");
     check(with(|d| d.electorate = 300), "12", "01 ac02");
 }
 
 #[test]
 fn what_was_imported() {
-    check(with(|d| _ = d.imported.insert(crate::Imported::Bucket(BUCKET))), "15 01 00 B", "01");
+    check(with(|d| _ = d.imported.insert(crate::Imported::Bucket(BUCKET))), "15 00 B", "01");
     check(with(|d| d.import_revision = 300), "16", "01 ac02");
     check(with(|d| d.format.target.0 = 12), "19", "01 0b 0c");
 }

@@ -1,4 +1,4 @@
-//! The revocation of all temporary credentials, and the limits of keys.
+//! Revocations of temporary credentials, and the limits of keys.
 
 use super::*;
 use crate::layout::Incarnation;
@@ -15,6 +15,25 @@ fn with_two_keys() -> Plane {
 
 fn revoked(plane: &Plane) -> [Option<u64>; 2] {
     [KEY, OTHER_KEY].map(|id| plane.snapshot.key_by_id(id).unwrap().revoked_up_to_ms)
+}
+
+#[test]
+fn a_revocation_covers_its_bucket_and_the_heir_to_its_name_also_after_a_later_one() {
+    let heir = BucketId([0x23; 32]);
+    let of = |bucket, name, up_to_ms| Revocation {
+        key: KEY,
+        prefix: None,
+        bucket,
+        aliases: [alias(name)].into(),
+        up_to_ms,
+    };
+    let mut all = Vec::new();
+    for revocation in [of(BUCKET, "old", 7), of(BUCKET, "new", 5), of(heir, "other", 2)] {
+        revocation.add_to(&mut all);
+    }
+    let covers = |name, bucket, issued_ms| all.iter().any(|one| one.covers(name, Some(bucket), issued_ms));
+    assert!(covers("any", BUCKET, 7) && covers("old", heir, 7) && covers("any", heir, 2));
+    assert!(!covers("old", BUCKET, 8) && !covers("any", heir, 3));
 }
 
 #[test]
