@@ -40,18 +40,14 @@ pub(super) enum AdminError {
     Field { field: &'static str, expected: &'static str },
     #[error("no bucket is called `{0}`, and no id starts with that; `troupe bucket list` lists them")]
     NoBucketFound(String),
-    #[error("{count} buckets match `{search}`: give the whole name or more of the id")]
-    BucketAmbiguous { search: String, count: usize },
+    #[error("{count} {things} match `{search}`: give the id")]
+    Ambiguous { things: &'static str, search: String, count: usize },
     #[error("no access key is called `{0}`, and no id starts with that; `troupe key list` lists them")]
     NoKeyFound(String),
-    #[error("{count} access keys match `{search}`: give the id")]
-    KeyAmbiguous { search: String, count: usize },
     #[error(
         "no admin token is called `{0}`, and no id starts with that; `troupe admin-token list` lists them"
     )]
     NoTokenFound(String),
-    #[error("{count} admin tokens match `{search}`: give the id")]
-    TokenAmbiguous { search: String, count: usize },
     #[error("there is no node {0} in this cluster; `troupe status` lists them")]
     NoSuchNode(String),
     #[error("bucket {0} is not empty: delete its items first")]
@@ -120,9 +116,7 @@ impl AdminError {
             | AdminError::Missing(_)
             | AdminError::OneOf(_)
             | AdminError::Field { .. }
-            | AdminError::BucketAmbiguous { .. }
-            | AdminError::KeyAmbiguous { .. }
-            | AdminError::TokenAmbiguous { .. } => bad_request,
+            | AdminError::Ambiguous { .. } => bad_request,
             AdminError::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "RequestTimeout"),
             AdminError::ShareUsedUp | AdminError::CutOff => {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")

@@ -18,11 +18,7 @@ pub(super) fn bucket<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<
     let mut found = snapshot.buckets();
     let is_called = |bucket: &Bucket| bucket.local_aliases.iter().any(|(_, alias)| alias.as_str() == search);
     found.retain(|bucket| is_called(bucket) || has_id_prefix(&bucket.id.to_string(), search));
-    match found[..] {
-        [] => Err(AdminError::NoBucketFound(search.to_owned())),
-        [bucket] => Ok(bucket),
-        _ => Err(AdminError::BucketAmbiguous { search: search.to_owned(), count: found.len() }),
-    }
+    only(&found, "buckets", search, AdminError::NoBucketFound)
 }
 
 /// Finds an access key by id, name or id prefix. A chosen id must be whole: deleting `app-key-1` a second time must not
@@ -31,20 +27,13 @@ pub(super) fn key<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s
     if let Some(key) = snapshot.key(search) {
         return Ok(key);
     }
-    let keys = snapshot.keys();
-    let named: Vec<_> = keys.iter().copied().filter(|key| key.name.as_str() == search).collect();
-    let found = match named.is_empty() {
-        false => named,
-        true => keys
-            .into_iter()
-            .filter(|key| key.id.looks_random() && has_id_prefix(key.id.as_str(), search))
-            .collect(),
-    };
-    match found[..] {
-        [] => Err(AdminError::NoKeyFound(search.to_owned())),
-        [key] => Ok(key),
-        _ => Err(AdminError::KeyAmbiguous { search: search.to_owned(), count: found.len() }),
-    }
+    let mut found = snapshot.keys();
+    let is_name = found.iter().any(|key| key.name.as_str() == search);
+    found.retain(|key| match is_name {
+        true => key.name.as_str() == search,
+        false => key.id.looks_random() && has_id_prefix(key.id.as_str(), search),
+    });
+    only(&found, "access keys", search, AdminError::NoKeyFound)
 }
 
 /// Finds an admin token by id, name or id prefix.
@@ -58,16 +47,25 @@ pub(super) fn admin_token<'s>(
         false => named,
         true => tokens().filter(|token| has_id_prefix(&token.id.to_string(), search)).collect(),
     };
-    match found[..] {
-        [] => Err(AdminError::NoTokenFound(search.to_owned())),
-        [token] => Ok(token),
-        _ => Err(AdminError::TokenAmbiguous { search: search.to_owned(), count: found.len() }),
-    }
+    only(&found, "admin tokens", search, AdminError::NoTokenFound)
 }
 
 /// Parses a full node id.
 pub(super) fn node(text: &str) -> Result<NodeId, AdminError> {
     text.parse().map_err(|_| AdminError::Field { field: "id", expected: "the 64 hex digits of a node id" })
+}
+
+fn only<T: Copy>(
+    found: &[T],
+    things: &'static str,
+    search: &str,
+    none: fn(String) -> AdminError,
+) -> Result<T, AdminError> {
+    match found {
+        [] => Err(none(search.to_owned())),
+        [one] => Ok(*one),
+        _ => Err(AdminError::Ambiguous { things, search: search.to_owned(), count: found.len() }),
+    }
 }
 
 fn has_id_prefix(id: &str, search: &str) -> bool {
