@@ -142,7 +142,7 @@ impl Limits {
     }
 }
 
-/// An access key. Its bucket permissions, limits and revocations are separate rows.
+/// An access key. Its bucket permissions and limits are separate rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyState {
     /// The secret that signs its requests.
@@ -300,11 +300,5 @@ impl ClusterFormat {
             return program.newest;
         }
         self.target.clamp(program.oldest, program.newest)
-    }
-
-    /// The merged value if `other` changes this one, and otherwise the default, which has no row.
-    pub(super) fn gain(self, mut other: ClusterFormat) -> ClusterFormat {
-        other.merge_with(&self);
-        if other == self { ClusterFormat::default() } else { other }
     }
 }

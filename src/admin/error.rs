@@ -9,6 +9,7 @@ use troupe_base::ids::BucketId;
 use troupe_base::request_context::current_correlation_id;
 use troupe_control::{ControlError, NameError};
 use troupe_quorum::ReadError;
+use troupe_shard::WriteError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {
@@ -40,18 +41,14 @@ pub(super) enum AdminError {
     Field { field: &'static str, expected: &'static str },
     #[error("no bucket is called `{0}`, and no id starts with that; `troupe bucket list` lists them")]
     NoBucketFound(String),
-    #[error("{count} buckets match `{search}`: give the whole name or more of the id")]
-    BucketAmbiguous { search: String, count: usize },
+    #[error("{count} {things} match `{search}`: give the id")]
+    Ambiguous { things: &'static str, search: String, count: usize },
     #[error("no access key is called `{0}`, and no id starts with that; `troupe key list` lists them")]
     NoKeyFound(String),
-    #[error("{count} access keys match `{search}`: give the id")]
-    KeyAmbiguous { search: String, count: usize },
     #[error(
         "no admin token is called `{0}`, and no id starts with that; `troupe admin-token list` lists them"
     )]
     NoTokenFound(String),
-    #[error("{count} admin tokens match `{search}`: give the id")]
-    TokenAmbiguous { search: String, count: usize },
     #[error("there is no node {0} in this cluster; `troupe status` lists them")]
     NoSuchNode(String),
     #[error("bucket {0} is not empty: delete its items first")]
@@ -70,6 +67,11 @@ pub(super) enum AdminError {
     NoToken,
     #[error("the token is unknown, has expired, or its scope does not cover this call")]
     TokenRefused,
+    #[error(
+        "this node has not heard from a majority lately, so the token may have been deleted: use another node, or this \
+         node's socket or `admin_token`"
+    )]
+    CutOff,
     #[error(
         "a browser may not use this host name without TLS: use HTTPS or the node's IP address, or add the name to \
          `allowed_hosts` in section [admin]"
@@ -92,6 +94,8 @@ pub(super) enum AdminError {
     Replicas(#[from] ReadError),
     #[error(transparent)]
     Time(#[from] TimeUnknown),
+    #[error(transparent)]
+    Write(#[from] WriteError),
 }
 
 impl AdminError {
@@ -115,11 +119,11 @@ impl AdminError {
             | AdminError::Missing(_)
             | AdminError::OneOf(_)
             | AdminError::Field { .. }
-            | AdminError::BucketAmbiguous { .. }
-            | AdminError::KeyAmbiguous { .. }
-            | AdminError::TokenAmbiguous { .. } => bad_request,
+            | AdminError::Ambiguous { .. } => bad_request,
             AdminError::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "RequestTimeout"),
-            AdminError::ShareUsedUp => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
+            AdminError::ShareUsedUp | AdminError::CutOff => {
+                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
+            }
             AdminError::NoBucketFound(_) => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             AdminError::NoKeyFound(_) => (StatusCode::NOT_FOUND, "NoSuchAccessKey"),
             AdminError::NoTokenFound(_) => (StatusCode::NOT_FOUND, "NoSuchAdminToken"),
@@ -134,7 +138,7 @@ impl AdminError {
             AdminError::NotOffered { .. } => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             AdminError::UnknownEndpoint => (StatusCode::NOT_FOUND, "InvalidRequest"),
             AdminError::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "InvalidRequest"),
-            AdminError::Replicas(_) | AdminError::Time(_) => {
+            AdminError::Replicas(_) | AdminError::Time(_) | AdminError::Write(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
             }
         }

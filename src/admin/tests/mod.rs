@@ -88,6 +88,13 @@ impl StoredData for FixedNode {
         Box::pin(async { 0 })
     }
 
+    fn revoke(
+        &self,
+        _: troupe_control::Revocation,
+    ) -> LocalBoxFuture<'_, Result<(), troupe_shard::WriteError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn serve_backup<'a>(&'a self, _: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async { Ok(Vec::new()) })
     }
@@ -183,9 +190,9 @@ impl RunningNode for FixedNode {
         model::DiskReadsResp { waits: Some(5), major_faults: Some(6), bytes: None }
     }
 
-    fn accept_data_loss(&self) -> BoxFuture<'_, Option<String>> {
+    fn accept_data_loss(&self) -> BoxFuture<'_, Result<Option<String>, troupe_control::ControlError>> {
         let was_accepted = std::mem::replace(&mut *self.is_loss_accepted.lock().unwrap(), true);
-        Box::pin(async move { (!was_accepted).then(|| "this node lost data".to_owned()) })
+        Box::pin(async move { Ok((!was_accepted).then(|| "this node lost data".to_owned())) })
     }
 
     fn take_snapshot(&self) -> Result<String, String> {
@@ -248,6 +255,15 @@ impl Api {
     }
 
     pub(super) async fn without_layout(access: ListenerAuth, tokens: PortTokens) -> Api {
+        Api::on_rows(&[], access, tokens).await
+    }
+
+    /// The API of a node that starts with these rows, and reaches no peer.
+    pub(super) async fn on_rows(
+        rows: &[troupe_control::Row],
+        access: ListenerAuth,
+        tokens: PortTokens,
+    ) -> Api {
         let options = ControlOptions {
             node: NODE,
             first_parameters: LayoutParameters::replicated(1),
@@ -259,7 +275,7 @@ impl Api {
         let store = Arc::new(memory_store(Epoch(1)));
         let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));
         let control = Control::start(
-            &[],
+            rows,
             LaneHandle::new(lane.recipient()),
             NoPeers::peers(),
             Box::new(|_, _| ()),

@@ -3,6 +3,7 @@
 mod absence;
 mod batches;
 mod conditional;
+mod decrees;
 mod deleted_runs;
 mod expiries;
 mod half_broken;
@@ -16,6 +17,7 @@ mod polls;
 mod queues;
 mod quotas;
 mod ranges;
+mod revocations;
 mod seeded;
 mod transactions;
 mod watches;
