@@ -107,6 +107,9 @@ impl ShardMeta {
     }
 }
 
+/// The notes by which a cluster knows its own backups. A backup outlives a power cut, so they are synced at any durability.
+pub const BACKUP_NOTES: BucketId = BucketId(*b"the notes of a cluster's backups");
+
 /// One change to a store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Write {

@@ -360,7 +360,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if writer.is_checkpoint_due() {
             self.to_checkpointer.notify_one();
         }
-        Ok(())
+        drop(writer);
+        let has_note = || group.partitions.iter().any(|(changed, _)| changed.bucket == crate::BACKUP_NOTES);
+        if self.durability == Durability::Relaxed && has_note() { self.sync_journal() } else { Ok(()) }
     }
 
     /// Writes the format version past the journal, so that an older program finds it before it reads a record.

@@ -28,11 +28,9 @@ use troupe_quorum::index::IndexEntry;
 use troupe_quorum::page::items::ReadProgress;
 use troupe_quorum::page::{PageLimits, Selection};
 use troupe_replication::Replicas;
+use troupe_store::BACKUP_NOTES;
 use troupe_store::partition::item_digest;
 use troupe_store::range::KeyRange;
-
-/// No bucket has this id. Its partition `runs` has an item for each run: its latest noted time, in postcard.
-const NOTES: BucketId = BucketId(*b"the notes of a cluster's backups");
 
 /// Answers the requests of backups and restores. Its caller has authorised them.
 #[derive(Clone)]
@@ -128,13 +126,14 @@ impl BackupService {
         let (partition, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
         let values = vec![Some(RecordValue { bytes: encode(&time), expires_ms: None })];
         let records = [Record { partition, sort_key, values }];
-        let (_, _, writes) = write::plan(&self.replicas, NOTES, true, RestoreMode::Replace, &records).await?;
+        let (_, _, writes) =
+            write::plan(&self.replicas, BACKUP_NOTES, true, RestoreMode::Replace, &records).await?;
         write::store(&self.replicas, writes).await
     }
 
     async fn noted(&self, run: RunId) -> Result<Option<u64>, BackupError> {
         let (key, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
-        let partition = Partition::new(NOTES, key);
+        let partition = Partition::new(BACKUP_NOTES, key);
         let write_quorum = self.replicas.layout().read_set(partition.shard()).write_quorum;
         let page = self.page(partition, &Keys::Logged(vec![sort_key]), true).await?;
         let values = page.items.iter().flat_map(|(record, _)| &record.values).flatten();
@@ -226,6 +225,7 @@ impl BackupService {
     }
 }
 
+/// The item that holds a run's latest noted time, in postcard.
 fn note_key(run: RunId) -> Option<(PartitionKey, SortKey)> {
     PartitionKey::new("runs").ok().zip(SortKey::new(&run.to_string()).ok())
 }

@@ -2,12 +2,13 @@
 
 use crate::recorded::RecordedFile;
 use std::sync::{Arc, Mutex, OnceLock};
+use troupe_base::ids::Partition;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::RowChange;
 use troupe_store::tree::{SpaceNeed, Tree};
-use troupe_store::{CommitError, Epoch, StoreError, Write};
+use troupe_store::{BACKUP_NOTES, CommitError, Epoch, StoreError, Write};
 use troupe_test_kit::model::{Model, commit};
 use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
 
@@ -104,6 +105,24 @@ fn a_relaxed_journal_is_synced_in_the_background() {
         }
         store.stop_background();
     });
+}
+
+/// A power cut once took the note and left the backup, which the cluster then refused for good as that of a copy.
+#[test]
+fn a_relaxed_journal_syncs_the_note_of_a_backup_before_the_commit_returns() {
+    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
+    let file = RecordedFile::new(header);
+    let store =
+        JournalledStore::recover(MemoryTree::new(Epoch(1)), file.clone(), header, Durability::Relaxed)
+            .unwrap();
+    let mut model = Model::default();
+    for time in [b"1", b"2"] {
+        let mut note = model.put("runs", "run", Some(time));
+        let Write::PutItem { partition, .. } = &mut note else { panic!("it is an item") };
+        *partition = Partition::new(BACKUP_NOTES, partition.key.clone());
+        commit(&store, &[note]);
+        assert!(file.state().1.is_empty());
+    }
 }
 
 #[test]
