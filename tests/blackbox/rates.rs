@@ -39,6 +39,19 @@ fn a_user_in_debt_is_refused_before_its_body_also_with_fresh_credentials() {
 }
 
 #[test]
+fn ten_queries_of_a_batch_count_as_a_request() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    for (prefix, call) in [(ANN, "delete"), ("u/bob/", "search")] {
+        let user = delegate(&tenants.master, &json!({ "prefix": prefix, "requestsPerSecond": 1 }));
+        let queries = json!(vec![json!({ "partitionKey": prefix }); 3000]);
+        user.call(user.request("POST", None, &[(call, "")]).with_body(queries.to_string())).expect(200);
+        let refused = probe(&user, prefix).expect(429);
+        assert!((3..=301).contains(&refused.header("retry-after").unwrap().parse::<u64>().unwrap()));
+    }
+}
+
+#[test]
 fn a_user_has_one_debt_and_one_quota_under_the_alias_and_the_id_of_its_bucket() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);

@@ -264,6 +264,7 @@ impl Gateway {
             is_body_open,
             control: &control,
             top: &self.log.top,
+            rates: &self.rates,
             region: &self.verifier.region,
             first_partition: &trail.first_partition,
         };

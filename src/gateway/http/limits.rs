@@ -50,6 +50,9 @@ pub(crate) const BATCH_ITEMS_MAX: usize = 200_000;
 /// Beyond it: 400.
 pub(crate) const BATCH_QUERIES_MAX: usize = 50_000;
 
+/// Queries that a rate counts as one request. Each is a read of its own at a quorum.
+pub(crate) const QUERIES_PER_REQUEST: usize = 10;
+
 /// Partitions of a ReadBatch, or queries of a DeleteBatch, that are read side by side. They share the memory of one page, so
 /// each may have 4 KiB and 15 items. Larger ones are read in smaller numbers.
 pub(crate) const SIDE_BY_SIDE_MAX: usize = 64;

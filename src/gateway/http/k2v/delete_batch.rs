@@ -27,12 +27,7 @@ use troupe_transactions::batch_gate::RunningBatch;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = request.parse(parse_delete_batch).await?;
-    if queries.is_empty() {
-        request.count(None);
-    }
-    for query in &queries {
-        request.count(Some(&query.partition));
-    }
+    request.count_queries(queries.iter().map(|query| &query.partition))?;
     let memory = service.response_budget(request);
     let service = service.clone();
     let grant = request.grant.clone();

@@ -23,12 +23,7 @@ use troupe_store::range::KeyRange;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = request.parse(parse_read_batch).await?;
-    if queries.is_empty() {
-        request.count(None);
-    }
-    for query in &queries {
-        request.count(Some(&query.partition));
-    }
+    request.count_queries(queries.iter().map(|query| &query.partition))?;
     let tokens = request.control.token_key.clone();
     let pages = ReadBatchPages::new(service.readers(request)?, tokens, queries);
     Outcome::later(json_response(pages, service.response_budget(request)))

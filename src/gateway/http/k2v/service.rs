@@ -10,11 +10,13 @@ use crate::call::{Access, Call};
 use crate::http::body::process;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
+use crate::http::limits::QUERIES_PER_REQUEST;
 use crate::http::query::Query;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::route::Target;
 use crate::http::words::NON_MONOTONIC_HEADER;
 use crate::metrics::Top;
+use crate::rate::{RateLimiter, Usage};
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderValue;
 use actix_web::{HttpRequest, HttpResponse};
@@ -70,6 +72,7 @@ pub(crate) struct Admitted<'r> {
     pub(crate) region: &'r str,
     /// Where its operations are counted.
     pub(crate) top: &'r Top,
+    pub(crate) rates: &'r RateLimiter,
     /// The first partition that was counted, for the log.
     pub(crate) first_partition: &'r OnceCell<Partition>,
 }
@@ -112,6 +115,20 @@ impl Admitted<'_> {
         if let Some(partition) = partition {
             self.first_partition.get_or_init(|| partition.clone());
         }
+    }
+
+    /// Counts the queries of a batch, also towards the caller's rate.
+    pub(super) fn count_queries<'q>(
+        &self,
+        partitions: impl ExactSizeIterator<Item = &'q Partition>,
+    ) -> Result<(), ApiError> {
+        let queries = partitions.len();
+        self.rates.admit(&self.grant.allowance(), Usage::Queries((queries / QUERIES_PER_REQUEST) as u64))?;
+        if queries == 0 {
+            self.count(None);
+        }
+        partitions.for_each(|partition| self.count(Some(partition)));
+        Ok(())
     }
 
     /// Parses a body that may be large.

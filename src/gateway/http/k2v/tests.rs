@@ -164,6 +164,7 @@ impl Scene {
             control: &control,
             region: "garage",
             top: &Top::default(),
+            rates: &crate::rate::RateLimiter::new(),
             first_partition: &OnceCell::new(),
         };
         match serve(&self.service, &admitted).await.unwrap() {

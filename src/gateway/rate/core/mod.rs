@@ -22,6 +22,8 @@ pub(crate) enum Usage {
     Request(Option<u64>),
     /// Further bytes of an admitted request, which do not wait for the account's debt.
     Admitted(u64),
+    /// The queries of an admitted batch, as so many further requests.
+    Queries(u64),
     /// A whole response.
     Response(u64),
     /// A part of a response. It leaves `headroom` bytes of the burst to the account's requests.
@@ -80,6 +82,7 @@ impl Allowance {
         let has = |measure| self.rates(measure).next().is_some();
         match usage {
             Usage::Request(_) => has(Measure::Requests) || has(Measure::Bytes),
+            Usage::Queries(requests) => requests > 0 && has(Measure::Requests),
             Usage::Admitted(bytes) | Usage::Response(bytes) | Usage::Slice { bytes, .. } => {
                 bytes > 0 && has(Measure::Bytes)
             }
@@ -142,6 +145,12 @@ impl RateCore {
         let mut wait = |measure, bytes, headroom| self.longest_wait(now, allowance, measure, bytes, headroom);
         let (calls, bytes, headroom) = match usage {
             Usage::Request(bytes) => (Some(Measure::Requests), bytes.unwrap_or(0), Some(0)),
+            Usage::Queries(requests) => {
+                let costs = [(Measure::Requests, requests), (Measure::Bytes, 0), (Measure::Reserve, 0)];
+                // Other batches may have been admitted with it. Its own request explains only a short wait.
+                let exceeded = wait(Measure::Requests, 0, Some(0));
+                return exceeded.filter(|exceeded| exceeded.wait > 2 * BURST).map_or(Ok(costs), Err);
+            }
             Usage::Admitted(bytes) => (None, bytes, None),
             Usage::Response(bytes) => (None, bytes, Some(0)),
             Usage::Slice { bytes, headroom } => (None, bytes, Some(headroom)),

@@ -41,6 +41,19 @@ fn a_request_beyond_a_seconds_bytes_passes_and_only_its_sender_waits() {
 }
 
 #[test]
+fn of_long_batches_that_were_admitted_together_one_runs_and_only_its_sender_waits() {
+    for rate in [1, 20] {
+        let core = &mut RateCore::default();
+        let [ann, bob] = [1, 2].map(|user| caller(user, (2000, 0), (rate, 0)));
+        (0..rate).for_each(|_| send(core, 0, &ann, 0).unwrap());
+        let outcomes = [(); 3].map(|()| core.admit(Duration::ZERO, &ann, Usage::Queries(100 * rate)).is_ok());
+        assert_eq!(outcomes, [true, false, false]);
+        assert_eq!([ann, bob].map(|caller| send(core, 1000, &caller, 0)), [Err(100), Ok(())]);
+        assert_eq!(send(core, 101_000, &ann, 0), Ok(()));
+    }
+}
+
+#[test]
 fn a_debt_outlasts_a_change_of_the_limit_and_is_paid_at_the_new_rate() {
     let core = &mut RateCore::default();
     let answers = [1, 1, 100_000].map(|rate| send(core, 0, &caller(1, (0, 0), (0, rate)), 1_000_000));
