@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::future::ready;
 
 /// Fails if the repository's last backups include one of another history, and then marks the repository for restores.
-/// Returns the time of the newest backup.
+/// Returns the time until which the newest backup is complete.
 pub(crate) async fn check(
     cluster: Cluster<'_>,
     repository: &Repository,
@@ -24,7 +24,7 @@ pub(crate) async fn check(
     let mut newest = None;
     let is_recent = |manifest: &Manifest| {
         // A backup from the future must not hide the others.
-        newest = newest.or(Some(manifest.time).filter(|time| *time <= latest));
+        newest = newest.or((manifest.time <= latest).then_some(manifest.complete_until));
         ready(Ok(newest.is_none_or(|newest| newest.since(manifest.time) <= HISTORY_SPAN)))
     };
     let recent: Vec<Manifest> =

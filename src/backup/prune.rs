@@ -149,10 +149,10 @@ async fn mark(
     let manifests: Vec<Manifest> = repository.manifests(None).try_collect().await?;
     // The last day that has begun keeps the newest backup, whatever is dated later.
     let today = BackupTime::now().day();
-    let last_day = manifests.iter().map(|manifest| manifest.time.day()).find(|day| *day <= today);
+    let last_day = manifests.iter().map(|manifest| manifest.day()).find(|day| *day <= today);
     let mut next_day: &[Manifest] = &[];
-    for of_day in manifests.chunk_by(|a, b| a.time.day() == b.time.day()) {
-        let is_thinned = !has_whole && of_day[0].time.day() < thin_day.min(last_day.unwrap_or(0));
+    for of_day in manifests.chunk_by(|a, b| a.day() == b.day()) {
+        let is_thinned = !has_whole && of_day[0].day() < thin_day.min(last_day.unwrap_or(0));
         let daily =
             if is_thinned { daily_backups(repository, of_day, next_day).await? } else { BTreeSet::new() };
         next_day = of_day;
@@ -195,7 +195,7 @@ async fn daily_backups(
 ) -> Result<BTreeSet<Manifest>, BackupError> {
     let is_scanned = |contents: &Contents| {
         let scans = || contents.buckets.values();
-        let is_of_day = scans().all(|scan| scan.day == of_day[0].time.day());
+        let is_of_day = scans().all(|scan| scan.day == of_day[0].day());
         contents.shipper.is_some() && is_of_day && scans().any(|scan| scan.items > 0)
     };
     let first = find_whole(repository, of_day.iter().rev(), is_scanned).await?;

@@ -340,14 +340,15 @@ impl RunState<'_> {
             let Follower { bytes, positions, .. } = &self.buckets[id].follower;
             Followed { changes: self.writer.next_number(*id), bytes: *bytes, positions: positions.clone() }
         });
-        let mut body =
-            ManifestBody { complete_until: complete_until.0, is_noted: false, buckets: followed.collect() };
+        let mut body = ManifestBody { is_noted: false, buckets: followed.collect() };
         let is_in_time =
             self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
         let in_span = last.filter(|last| is_in_time && last.contents.is_whole == contents.is_whole);
         let is_known =
             self.written.as_ref().is_some_and(|(last, known)| last.contents == contents && *known == catalog);
         let manifest = Manifest {
+            complete_until: last
+                .map_or(complete_until, |last| last.manifest.complete_until.max(complete_until)),
             time,
             run: leases.run,
             position: in_span.map_or(0, |last| last.manifest.position + 1),

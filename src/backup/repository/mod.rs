@@ -88,7 +88,7 @@ impl Repository {
         Ok(Repository::new(location.connect()?, location.clone(), None, recipient))
     }
 
-    /// All spans, the oldest first.
+    /// All spans. The last one has the newest backup. Those of runs that worked at the same time overlap.
     ///
     /// # Errors
     /// [`BackupError::Store`].
@@ -120,7 +120,7 @@ impl Repository {
                 secrets: is(|contents| contents.has_secrets),
             });
         }
-        spans.sort_by_key(|span| span.from);
+        spans.reverse();
         Ok(spans)
     }
 
@@ -284,7 +284,8 @@ impl Repository {
         listed.try_filter_map(move |object| ready(Ok(named(object)))).boxed_local()
     }
 
-    /// The backups from `latest` or before, the newest first. It lists one hour at a time.
+    /// The backups whose time is not after `latest`, the newest first. A time that is exactly that of a backup names it, so
+    /// that one leads. It lists one hour at a time.
     pub(crate) fn manifests(&self, latest: Option<BackupTime>) -> ManifestStream<'_> {
         self.named_in(&["manifests"], latest)
     }
@@ -301,22 +302,26 @@ impl Repository {
             for folder in folders {
                 hours.extend(self.folders(folder).await?.into_iter().filter(|hour| *hour <= latest.hour()));
             }
-            Ok::<_, BackupError>(stream::iter(hours.into_iter().rev().map(Ok::<_, BackupError>)))
+            Ok::<_, BackupError>((hours, BTreeSet::new()))
         };
-        let of_hour = move |hour: String| async move {
-            let mut manifests = BTreeSet::new();
-            for folder in folders {
-                let mut names = self.objects(&format!("{folder}/{hour}"));
+        let next = move |(mut hours, mut listed): (BTreeSet<String>, BTreeSet<(bool, Manifest)>)| async move {
+            // No hour before that of `complete_until` can have a newer one.
+            while hours.last() >= listed.last().map(|(_, newest)| newest.complete_until.hour()).as_ref()
+                && let Some(hour) = hours.pop_last()
+            {
+                let mut names =
+                    stream::iter(folders).flat_map(|folder| self.objects(&format!("{folder}/{hour}")));
                 while let Some((name, _)) = names.try_next().await? {
-                    if let Name::Manifest(manifest) | Name::Receipt(manifest) = name {
-                        manifests.insert(manifest);
+                    if let Name::Manifest(manifest) | Name::Receipt(manifest) = name
+                        && manifest.time <= latest
+                    {
+                        listed.insert((manifest.time == latest, manifest));
                     }
                 }
             }
-            manifests.retain(|manifest| manifest.time <= latest);
-            Ok(stream::iter(manifests.into_iter().rev().map(Ok)))
+            Ok(listed.pop_last().map(|(_, newest)| (newest, (hours, listed))))
         };
-        stream::once(hours).try_flatten().and_then(of_hour).try_flatten().boxed_local()
+        stream::once(hours).map_ok(move |start| stream::try_unfold(start, next)).try_flatten().boxed_local()
     }
 
     /// The names of the folders within a folder.

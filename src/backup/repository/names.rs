@@ -6,7 +6,7 @@
 //! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Base
 //! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
-//! manifests/HOUR/TIME-RUN-POSITION-CONTENTS-CHANGES     a ManifestBody
+//! manifests/HOUR/UNTIL-TIME-RUN-POSITION-…              a ManifestBody; the name has the fields of Manifest
 //! receipts/…                                            nothing: the manifest of the same name was written
 //! ```
 //!
@@ -47,9 +47,13 @@ pub(crate) struct ObjectId([u8; 16]);
 pub(crate) struct RunId(pub(crate) u64);
 
 /// The name of one backup. A listing tells which of half a million share their [`Contents`].
+///
+/// Backups are ordered by what they hold. One that has stalled may end after newer ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Manifest {
-    /// The backup holds no write that began later.
+    /// The backup holds every write that was acknowledged earlier.
+    pub(crate) complete_until: BackupTime,
+    /// It holds no write that began later.
     pub(crate) time: BackupTime,
     pub(crate) run: RunId,
     /// How many backups precede it in its span.
@@ -62,8 +66,6 @@ pub(crate) struct Manifest {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ManifestBody {
-    /// The backup holds every write that was acknowledged before this Unix millisecond.
-    pub(crate) complete_until: u64,
     /// Whether the cluster has noted the manifest. A full one cannot.
     pub(crate) is_noted: bool,
     /// In the order of [`Contents::buckets`].
@@ -139,6 +141,12 @@ impl ObjectId {
     }
 }
 
+impl Manifest {
+    pub(crate) fn day(self) -> u64 {
+        self.complete_until.day()
+    }
+}
+
 impl Backup {
     /// `None` if the parts do not fit together.
     pub(crate) fn new(manifest: Manifest, body: ManifestBody, contents: Contents) -> Option<Backup> {
@@ -189,9 +197,11 @@ impl Name {
             }
             ["runs", id, "catalog", number] => Name::Catalog(run(id)?, number.parse().ok()?),
             ["runs", id, "contents", number] => Name::Contents(run(id)?, number.parse().ok()?),
-            [folder, .., time, id, position, contents, changes] => {
+            [folder, .., until, time, id, position, contents, changes] => {
+                let time = BackupTime(time.parse().ok()?);
                 let manifest = Manifest {
-                    time: BackupTime(time.parse().ok()?),
+                    complete_until: BackupTime(until.parse().ok()?).min(time),
+                    time,
                     run: run(id)?,
                     position: position.parse().ok()?,
                     contents: contents.parse().ok()?,
@@ -222,8 +232,8 @@ impl fmt::Display for Name {
 
 impl fmt::Display for Manifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Manifest { time, run, position, contents, changes } = self;
-        write!(f, "{}/{}-{run}-{position}-{contents}-{changes}", time.hour(), time.0)
+        let Manifest { complete_until, time, run, position, contents, changes } = self;
+        write!(f, "{}/{}-{}-{run}-{position}-{contents}-{changes}", time.hour(), complete_until.0, time.0)
     }
 }
 

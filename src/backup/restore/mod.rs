@@ -139,7 +139,7 @@ impl<'a> Restore<'a> {
                 let (backup, catalog) =
                     choose(repository, options.bucket.as_deref(), at, &present, now).await?;
                 let report = RestoreReport {
-                    complete_until: BackupTime(backup.body.complete_until),
+                    complete_until: backup.manifest.complete_until,
                     time: backup.manifest.time,
                     asked,
                     buckets: Vec::new(),

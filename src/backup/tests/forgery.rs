@@ -101,7 +101,7 @@ async fn an_old_backup_that_is_dated_anew_is_neither_restored_nor_fresh_nor_cont
         panic!("there is a manifest")
     };
     tokio::time::sleep(Duration::from_secs(3600)).await;
-    let redated = Manifest { time: BackupTime::now(), ..old };
+    let redated = Manifest { complete_until: BackupTime::now(), time: BackupTime::now(), ..old };
     for name in [Name::Manifest, Name::Receipt] {
         forge(&world, name(redated), &read(&world, name(old)).await).await;
     }

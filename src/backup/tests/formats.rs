@@ -47,12 +47,8 @@ fn what_is_stored_has_fixed_bytes() {
         format!("0100010001{bucket}e3b0c44298fc1c149afbf4c8996fb9240401050607010203")
     );
     let positions = [(NodeId([1; 32]), LogPosition { log: LogId(4), offset: 5 })].into();
-    let body = ManifestBody {
-        complete_until: 9,
-        is_noted: true,
-        buckets: vec![Followed { changes: 2, bytes: 3, positions }],
-    };
-    assert_eq!(hex::encode(encode(&body)), format!("090101020301{bucket}0405"));
+    let body = ManifestBody { is_noted: true, buckets: vec![Followed { changes: 2, bytes: 3, positions }] };
+    assert_eq!(hex::encode(encode(&body)), format!("0101020301{bucket}0405"));
 
     let permissions = Permissions { read: true, write: false, owner: false };
     let buckets = vec![BucketEntry {
@@ -92,11 +88,17 @@ fn what_is_stored_has_fixed_bytes() {
     );
     assert_eq!(hex::encode(encode(&Catalog { buckets, keys })), golden.replace(' ', ""));
 
-    let manifest =
-        Manifest { time: BackupTime(3_600_001), run: RunId(10), position: 1, contents: 2, changes: 3 };
+    let manifest = Manifest {
+        complete_until: BackupTime(9),
+        time: BackupTime(3_600_001),
+        run: RunId(10),
+        position: 1,
+        contents: 2,
+        changes: 3,
+    };
     assert_eq!(
         Name::Manifest(manifest).to_string(),
-        "manifests/1970-01-01T01/3600001-000000000000000a-1-2-3"
+        "manifests/1970-01-01T01/9-3600001-000000000000000a-1-2-3"
     );
 }
 
@@ -186,7 +188,7 @@ proptest! {
         let [time, run, position, contents, changes] = numbers;
         let time = BackupTime(time >> 20);
         let run = RunId(run);
-        let manifest = Manifest { time, run, position, contents, changes };
+        let manifest = Manifest { complete_until: BackupTime(time.0 / 2), time, run, position, contents, changes };
         let receipt = Name::Receipt(manifest);
         let manifest = Name::Manifest(manifest);
         let items = Name::Items(ObjectId::of(&content));

@@ -49,6 +49,8 @@ pub(super) struct Model {
     pub(super) notes: RefCell<BTreeMap<RunId, u64>>,
     /// Whether it refuses notes.
     pub(super) is_full: Cell<bool>,
+    /// By how much the answer to the next release of a hold is late.
+    pub(super) stall: Cell<Duration>,
     rng: RefCell<StdRng>,
     /// With their digests.
     rows: RefCell<BTreeMap<Key, (Vec<u8>, u64)>>,
@@ -76,6 +78,7 @@ impl Model {
             history,
             notes,
             is_full,
+            stall: Cell::default(),
             rng: rng.into(),
             rows,
             log,
@@ -166,6 +169,9 @@ impl Model {
             }
             Request::Release { hold, .. } => {
                 let has_lasted = self.holds.borrow_mut().extract_if(.., |held| held == hold).count() > 0;
+                if !self.stall.get().is_zero() {
+                    sleep(self.stall.take()).await;
+                }
                 encode(&(has_lasted || self.flaw == Some(Flaw::ExpiredHoldConfirmed)))
             }
             Request::Write { records, is_dry_run, .. } => {

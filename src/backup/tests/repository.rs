@@ -460,3 +460,31 @@ async fn a_day_is_not_thinned_to_a_backup_that_lacks_an_object() {
     world.create().await.unwrap();
     assert!(thinned(&world).await[1].contains(&intact));
 }
+
+/// A backup that had lost its node before its manifest once hid all that were made meanwhile.
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_ends_after_a_newer_one_is_restored_only_by_its_own_time() {
+    // The end of the stall is on the same day, or in the folder of the next hour and day.
+    for seconds in [600, 20] {
+        let world = filled(2);
+        let old = world.cluster.items();
+        before_midnight(seconds);
+        world.cluster.stall.set(Duration::from_secs(30));
+        let meanwhile = async {
+            sleep(Duration::from_secs(10)).await;
+            world.cluster.set(key(1, 1), None);
+            world.ship(1).await.unwrap().time
+        };
+        let (stalled, newer) = tokio::join!(world.create(), meanwhile);
+        let stalled = stalled.unwrap().time;
+        assert!(newer < stalled);
+        for at in [None, Some(BackupTime(stalled.0 + 1)), Some(newer)] {
+            assert_eq!(world.restored(at).await.unwrap(), world.cluster.items(), "{at:?}");
+        }
+        assert_eq!(world.restored(Some(stalled)).await.unwrap(), old);
+        assert_eq!(world.repository.spans().await.unwrap().last().unwrap().to, newer);
+        assert_eq!(world.verify().await.newest_intact, Some(newer));
+        world.prune(0).await.unwrap();
+        assert_eq!(world.times().await, [newer]);
+    }
+}

@@ -67,6 +67,9 @@ async fn work(world: &World, lifetime: Duration) {
     let write = async {
         while began.elapsed() < lifetime {
             cluster.write_random_batch(8, 12).await;
+            if cluster.below(40) == 0 {
+                cluster.stall.set(Duration::from_secs(3));
+            }
             cluster.pause(if cluster.below(20) == 0 { 3_000 } else { 30 }).await;
         }
     };

@@ -28,7 +28,7 @@ pub(super) fn created(backup: &CreatedBackup) -> String {
 }
 
 pub(super) fn spans(spans: &[BackupSpan]) -> String {
-    let Some(newest) = spans.iter().map(|span| span.to).max() else {
+    let Some(newest) = spans.last().map(|span| span.to) else {
         return "The repository has no complete backup.".to_owned();
     };
     let word = |is_so| if is_so { "yes" } else { "no" }.to_owned();
