@@ -2,8 +2,6 @@
 //!
 //! A node ships unless another one that it can reach holds a lease for that. Two that ship at once only waste work, because
 //! their runs are independent. When they see each other, the one with the higher id stops.
-//!
-//! A copy of a node has the same id. It stops at a lease in its name that it does not remember, and at a backup of another history.
 
 use crate::capture::{BackupOptions, CreatedBackup, Run};
 use crate::cluster::Cluster;
@@ -12,21 +10,18 @@ use crate::error::BackupError;
 use crate::history;
 use crate::limits::{LATE_AGE, LATE_LAG, STANDBY_LOOK, STANDBY_PAUSE};
 use crate::meter::Meter;
-use crate::record::{BackupTime, decode, encode};
+use crate::record::BackupTime;
 use crate::repository::Repository;
 use crate::repository::encryption::Recipient;
 use crate::repository::lease::{Lease, Leases, Purpose};
 use crate::repository::location::RepositoryLocation;
-use crate::repository::names::{Name, RunId};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use serde::{Deserialize, Serialize};
-use std::cell::RefCell;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::Write;
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
@@ -43,7 +38,7 @@ pub struct ContinuousBackup {
     pub options: BackupOptions,
     /// The time from one backup to the next.
     pub interval: Duration,
-    /// A file of the node, which tells a lost repository from a new one, and this node from a copy of it.
+    /// A file of the node, which tells a lost repository from a new one. It names the cluster and the repository.
     pub witness: PathBuf,
     /// Where it reports.
     pub status: Progress<BackupStatus>,
@@ -63,15 +58,6 @@ pub struct BackupStatus {
     pub complete_until: Option<BackupTime>,
     /// Why this node's last attempt failed, until it completes a backup or finds that another node ships.
     pub failure: Option<String>,
-}
-
-/// What a node remembers of its own runs. It is saved before the repository learns of it.
-#[derive(Default, Serialize, Deserialize)]
-struct Witness {
-    /// The cluster and its repository, once that exists.
-    place: String,
-    /// The node's last run.
-    run: Option<RunId>,
 }
 
 impl BackupStatus {
@@ -105,12 +91,11 @@ impl BackupStatus {
 impl ContinuousBackup {
     /// Ships or stands by, until the future is dropped. It compresses and encrypts, so it needs a thread of its own.
     pub fn run(self) -> LocalBoxFuture<'static, ()> {
-        let saved = std::fs::read(&self.witness).ok().and_then(|bytes| decode(&bytes));
-        let witness = RefCell::new(saved.unwrap_or_default());
+        let mut known = std::fs::read_to_string(&self.witness).unwrap_or_default();
         Box::pin(job::repeat(async move || {
             // A node that has no role or no peers reports that elsewhere.
             if self.service.membership().is_ok() {
-                let ended = AssertUnwindSafe(self.take_turn(&witness)).catch_unwind().await;
+                let ended = AssertUnwindSafe(self.take_turn(&mut known)).catch_unwind().await;
                 let failure = match &ended {
                     Ok(ended) => ended.as_ref().err().map(ToString::to_string),
                     Err(_) => Some("it panicked: please report what the log shows".to_owned()),
@@ -125,22 +110,18 @@ impl ContinuousBackup {
         }))
     }
 
-    async fn take_turn(&self, witness: &RefCell<Witness>) -> Result<(), BackupError> {
+    async fn take_turn(&self, known: &mut String) -> Result<(), BackupError> {
         let ContinuousBackup { service, options, interval, status, .. } = self;
         let repository = Repository::open_or_create(&self.location, self.recipient.clone())?;
         let (id, _) = service.membership()?;
         let place = format!("{id} {}", self.location);
-        let has_existed = witness.borrow().place == place;
-        if has_existed && !repository.has(Name::Repository).await? {
-            return Err(BackupError::Vanished(self.location.to_string()));
+        repository.claim(id, *known == place).await?;
+        if *known != place {
+            self.remember(&place);
+            *known = place;
         }
-        repository.claim(id).await?;
-        if !has_existed {
-            self.remember(witness, |witness| witness.place = place);
-        }
-        self.stand_by(&repository, witness).await?;
+        self.stand_by(&repository).await?;
         let leases = &Leases::new(&repository);
-        self.remember(witness, |witness| witness.run = Some(leases.run));
         let meter = &Meter::default();
         let is_outranked =
             |others: &[Lease]| self.other_shipper(others).is_some_and(|node| node < service.node);
@@ -178,7 +159,7 @@ impl ContinuousBackup {
     }
 
     /// Waits until no other node ships. Between two looks into the repository, it watches only its link to that node.
-    async fn stand_by(&self, repository: &Repository, witness: &RefCell<Witness>) -> Result<(), BackupError> {
+    async fn stand_by(&self, repository: &Repository) -> Result<(), BackupError> {
         let ContinuousBackup { service, status, .. } = self;
         let leases = Leases::new(repository);
         let mut pause = STANDBY_PAUSE;
@@ -191,14 +172,8 @@ impl ContinuousBackup {
                 in_force = leases.in_force().await?;
             }
             let shipper = self.other_shipper(&in_force);
-            let own: Vec<_> =
-                in_force.iter().filter(|lease| lease.purpose == Purpose::Ship(service.node)).collect();
-            // A copy has begun a run. If only this node's disk was set back, the lease soon expires.
-            if shipper.is_none() && own.iter().any(|lease| Some(lease.run) != witness.borrow().run) {
-                return Err(BackupError::Diverged(repository.location.to_string()));
-            }
             // The leases of this node's earlier runs would keep the other nodes and a prune waiting.
-            for own in own {
+            for own in in_force.iter().filter(|lease| lease.purpose == Purpose::Ship(service.node)) {
                 leases.remove(own.run, Purpose::Scan).await?;
                 leases.remove(own.run, own.purpose).await?;
             }
@@ -227,20 +202,12 @@ impl ContinuousBackup {
     }
 
     /// A node whose disk fails needs its backups most, so it goes on.
-    fn remember(&self, witness: &RefCell<Witness>, change: impl FnOnce(&mut Witness)) {
-        change(&mut witness.borrow_mut());
-        if let Err(error) = overwrite(&self.witness, &encode(&*witness.borrow())) {
+    fn remember(&self, place: &str) {
+        let write = |mut file: File| file.write_all(place.as_bytes()).and_then(|()| file.sync_all());
+        if let Err(error) = File::create(&self.witness).and_then(write) {
             log::warn!("cannot write {}: {error}", self.witness.display());
         }
     }
-}
-
-/// In place, which needs no free space.
-fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
-    file.write_all(bytes)?;
-    file.set_len(bytes.len() as u64)?;
-    file.sync_all()
 }
 
 /// Varied, so that the nodes do not take over at once.

@@ -34,17 +34,15 @@ pub enum BackupError {
          AWS_ENDPOINT_URL and AWS_REGION. For the role of an EC2 instance, set AWS_METADATA_ENDPOINT=http://169.254.169.254"
     )]
     NoCredentials,
-    #[error("the folder {} cannot be used: {source}. Check the path, and that its disk is mounted", .path.display())]
-    Folder { path: PathBuf, source: io::Error },
     #[error(
         "the repository belongs to the user with id {0}, who could not use what root adds to it: run the command as that user"
     )]
     OtherOwner(u32),
-    #[error("{} is behind a symbolic link, which could lead into another repository: replace the link by a folder", .0.display())]
-    Link(PathBuf),
     #[error("the repository {location} cannot be used: {}. {advice}", with_cause(.source))]
-    Store { location: String, source: Box<object_store::Error>, advice: &'static str },
-    #[error("{0} is no backup repository, because the object `repository` is missing there: check the path")]
+    Store { location: String, source: io::Error, advice: &'static str },
+    #[error(
+        "{0} is no backup repository, because the object `repository` is missing there: check the path, and that its disk is mounted"
+    )]
     NoRepository(String),
     #[error(
         "the backups in {0} have vanished: mount its disk again, or begin anew with another `backup.repository`"
@@ -131,7 +129,7 @@ impl BackupError {
 }
 
 /// The messages of HTTP clients leave out the reason, such as a refused connection.
-fn with_cause(error: &object_store::Error) -> String {
+fn with_cause(error: &io::Error) -> String {
     let text = error.to_string();
     let cause = std::iter::successors(error.source(), |&error| error.source()).last();
     let text = match cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {

@@ -1,7 +1,7 @@
 //! Tells a cluster's own backups from those of a copy of it, which has the same id and the same keys.
 //!
 //! Before a run writes a manifest, it has the cluster *note* the manifest's time in an item. A copy has only the notes from
-//! before it was made, and so has a cluster that was set back. A manifest without a note is therefore of another history.
+//! before it was made, and so has a cluster that was set back. A manifest whose note it lacks is therefore of another history.
 
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
@@ -31,12 +31,11 @@ pub(crate) async fn check(
         repository.manifests(None).take(HISTORY_BACKUPS_MAX).try_take_while(is_recent).try_collect().await?;
     let mut known_runs = BTreeSet::new();
     for manifest in recent {
-        if known_runs.contains(&manifest.run) || !is_unknown(cluster, manifest).await? {
-            known_runs.insert(manifest.run);
-            continue;
-        }
-        let body: Option<ManifestBody> = repository.get_if_intact(Name::Manifest(manifest)).await?;
-        if body.is_some_and(|body| body.is_noted) {
+        if !known_runs.contains(&manifest.run)
+            && let Some(body) = repository.get_if_intact(Name::Manifest(manifest)).await?
+            && known_runs.insert(manifest.run)
+            && is_unknown(cluster, manifest, &body).await?
+        {
             if !repository.has(Name::Fork).await? {
                 repository.put(Name::Fork, &()).await?;
             }
@@ -46,8 +45,12 @@ pub(crate) async fn check(
     Ok(newest)
 }
 
-/// Whether the cluster certainly has no note of this manifest, or of a later one of its run.
-pub(crate) async fn is_unknown(cluster: Cluster<'_>, manifest: Manifest) -> Result<bool, BackupError> {
+/// Whether the cluster certainly lacks the note that a manifest names, and any later one of its run.
+pub(crate) async fn is_unknown(
+    cluster: Cluster<'_>,
+    manifest: Manifest,
+    body: &ManifestBody,
+) -> Result<bool, BackupError> {
     let noted: Option<u64> = cluster.ask(Request::Noted(manifest.run)).await?;
-    Ok(noted.is_some_and(|noted| noted < manifest.time.0))
+    Ok(noted.is_some_and(|noted| noted < body.noted))
 }

@@ -85,11 +85,17 @@ pub(crate) const PREDECESSORS_MAX: usize = 100;
 /// How often a continuous backup writes a manifest although nothing has changed.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(110);
 
+/// After a run has looked up all objects of its newest backup, it rests this long for each: an S3 store bills lookups.
+pub(crate) const AUDIT_PAUSE: Duration = Duration::from_secs(1);
+
 /// How far before the newest backup a writer looks for another history. It looks once in a [`HEARTBEAT`].
 pub(crate) const HISTORY_SPAN: Duration = HEARTBEAT.saturating_mul(2);
 
 /// Backups among which it looks, if many are dated in the future.
 pub(crate) const HISTORY_BACKUPS_MAX: usize = 1000;
+
+/// How often a manifest without changes is noted. A note is a write to the disks of an idle cluster.
+pub(crate) const IDLE_NOTE_PAUSE: Duration = Duration::from_secs(3600);
 
 /// How long a manifest waits for its note. A cluster whose disks hang needs its backups most.
 pub(crate) const NOTE_PATIENCE: Duration = Duration::from_secs(3);
@@ -127,8 +133,8 @@ pub(crate) const BUCKET_IDS_MAX: u32 = 10_000;
 /// Items of each bucket that the plan of a restore names. It counts the others.
 pub const LISTED_ITEMS_MAX: usize = 1000;
 
-/// Objects that a prune deletes between two checks of its lease: one request to an S3 store.
-pub(crate) const DELETIONS_MAX: usize = 1000;
+/// Objects that a prune deletes at the same time, between two checks of its lease.
+pub(crate) const DELETIONS_MAX: usize = 32;
 
 /// Faults at which a verification stops looking for more missing objects.
 pub(crate) const FAULTS_MAX: usize = 100_000;

@@ -87,7 +87,7 @@ pub fn prune<'a>(
             }
             // Otherwise an older backup may be the last that can be restored.
             if let Some(newest) = repository.manifests(None).try_next().await? {
-                check_complete(repository, newest).await?;
+                repository.check_complete(newest).await?;
             }
             let steps = [receipts, old, unneeded];
             meter.begin("Deleting objects", steps.iter().map(|names| names.len() as u64).sum());
@@ -100,14 +100,6 @@ pub fn prune<'a>(
         };
         leases.keep_during(work).await
     })
-}
-
-/// Fails if a backup lacks an object.
-async fn check_complete(repository: &Repository, manifest: Manifest) -> Result<(), BackupError> {
-    for bucket in repository.backup(manifest).await?.buckets() {
-        repository.check_present(repository.needed_by(bucket).await?).await?;
-    }
-    repository.check_present(vec![Name::Catalog(manifest.run, manifest.contents)]).await
 }
 
 /// Returns the store's time, and the runs that are in progress.
@@ -179,7 +171,6 @@ async fn mark(
             }
         }
     }
-    // An interruption must leave no hole in a span.
     old.reverse();
     Ok((Pruned { deleted_backups: old.len() as u64, ..pruned }, old, needed))
 }
@@ -203,7 +194,7 @@ async fn daily_backups(
     let last = last.filter(|last| first.is_none() || next_day.iter().all(|next| next.run != last.run));
     let daily: BTreeSet<Manifest> = first.into_iter().chain(last).collect();
     for &manifest in daily.iter().filter(|_| daily.len() < of_day.len()) {
-        if intact(check_complete(repository, manifest).await)?.is_none() {
+        if intact(repository.check_complete(manifest).await)?.is_none() {
             return Ok(BTreeSet::new());
         }
     }

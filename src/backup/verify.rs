@@ -1,7 +1,7 @@
 //! Reads every object of a repository, and finds the backups that need a damaged or a missing one. It writes nothing.
 
 use crate::error::BackupError;
-use crate::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, FAULTS_MAX, LOOKUPS_MAX};
+use crate::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, FAULTS_MAX};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::Repository;
@@ -106,11 +106,10 @@ pub fn verify<'a>(
         verifier.is_faulty(Name::Repository).await?;
         verifier.result.forked = repository.has(Name::Fork).await?;
         let read = async |manifest| Ok((manifest, repository.get(Name::Manifest(manifest)).await));
-        let mut manifests = repository.manifests(None).map_ok(read).try_buffered(DOWNLOADS_MAX);
+        let mut manifests = repository.written_manifests(None).map_ok(read).try_buffered(DOWNLOADS_MAX);
         while let Some((manifest, body)) = manifests.try_next().await? {
             verifier.visit(manifest, body).await?;
         }
-        verifier.find_lost_manifests().await?;
         let Verifier { mut result, mut faults, .. } = verifier;
         // A prune beside the verification has deleted these.
         faults.retain(|name, fault| fault.fault != MISSING || fault.backups > 0 || *name == Name::Repository);
@@ -140,36 +139,6 @@ impl Verifier<'_> {
             self.result.bytes += bytes;
             self.result.not_decrypted += u64::from(matches!(outcome, Err(BackupError::NoIdentity)));
             self.note(name, outcome)?;
-        }
-        Ok(())
-    }
-
-    async fn find_lost_manifests(&mut self) -> Result<(), BackupError> {
-        let repository = self.repository;
-        let look = async |(receipt, _)| {
-            let Name::Receipt(manifest) = receipt else { return Ok(None) };
-            // A prune may have deleted both since the listing.
-            let is_lost = !repository.has(Name::Manifest(manifest)).await? && repository.has(receipt).await?;
-            Ok(is_lost.then_some(manifest))
-        };
-        let mut outcomes = repository.objects("receipts").map_ok(look).try_buffer_unordered(LOOKUPS_MAX);
-        while self.faults.len() <= FAULTS_MAX
-            && let Some(lost) = outcomes.try_next().await?
-        {
-            self.faults.extend(lost.map(|manifest| {
-                let name = Name::Manifest(manifest);
-                let time = Some(manifest.time);
-                (
-                    name,
-                    ObjectFault {
-                        object: name.to_string(),
-                        fault: MISSING,
-                        backups: 1,
-                        from: time,
-                        to: time,
-                    },
-                )
-            }));
         }
         Ok(())
     }
@@ -228,7 +197,10 @@ impl Verifier<'_> {
         };
         if faults.is_empty() {
             self.result.newest_intact.get_or_insert(time);
-        } else if !self.repository.has(Name::Manifest(manifest)).await? {
+        } else if !self.repository.has(Name::Manifest(manifest)).await?
+            && !self.repository.has(Name::Receipt(manifest)).await?
+        {
+            // A prune has deleted both since the listing.
             return Ok(());
         }
         self.result.backups += 1;

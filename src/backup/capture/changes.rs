@@ -28,6 +28,8 @@ pub(super) struct ChangeWriter<'a> {
     next_numbers: RefCell<BTreeMap<BucketId, u64>>,
     /// The objects of all buckets so far. A new bucket begins with this number.
     pub(super) objects: Cell<u64>,
+    /// What the next manifest builds on: the last one, and what the run has added since.
+    pub(super) foundation: RefCell<Vec<Name>>,
 }
 
 /// Where a run stands in the changes of one bucket.
@@ -50,8 +52,8 @@ pub(super) struct Follower {
 
 impl<'a> ChangeWriter<'a> {
     pub(super) fn new(repository: &'a Repository, run: RunId) -> ChangeWriter<'a> {
-        let (pending, pending_bytes, next_numbers, objects) = Default::default();
-        ChangeWriter { repository, run, pending, pending_bytes, next_numbers, objects }
+        let (pending, pending_bytes, next_numbers, objects, foundation) = Default::default();
+        ChangeWriter { repository, run, pending, pending_bytes, next_numbers, objects, foundation }
     }
 
     /// The number of the object that takes the bucket's next change.
@@ -79,6 +81,7 @@ impl<'a> ChangeWriter<'a> {
             self.objects.set(self.objects.get() + 1);
             objects.push((Name::Changes(self.run, bucket, number), records));
         }
+        self.foundation.borrow_mut().extend(objects.iter().map(|(name, _)| *name));
         let uploads = objects.iter().map(|(name, records)| self.repository.put_private(*name, records));
         stream::iter(uploads).buffer_unordered(LOOKUPS_MAX).try_collect().await
     }

@@ -15,8 +15,8 @@ use super::cluster::request::{Description, Request};
 use super::error::BackupError;
 use super::history;
 use super::limits::{
-    FOLLOW_PAUSE, HEARTBEAT, INHERITED_RUNS_MAX, ITEM_BYTES_FIXED, OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX,
-    RESCAN_BYTES_MIN, RETRY_PAUSE, SETBACKS_MAX, SPAN_GAP,
+    AUDIT_PAUSE, FOLLOW_PAUSE, HEARTBEAT, IDLE_NOTE_PAUSE, INHERITED_RUNS_MAX, ITEM_BYTES_FIXED,
+    OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX, RESCAN_BYTES_MIN, RETRY_PAUSE, SETBACKS_MAX, SPAN_GAP,
 };
 use super::meter::Meter;
 use super::record::BackupTime;
@@ -31,7 +31,9 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use scan::Scanner;
 use serde::Serialize;
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::time::Duration;
@@ -79,7 +81,7 @@ pub fn create<'a>(
     Box::pin(async move {
         let Description { cluster: id, catalog, .. } = cluster.describe(false).await?;
         selected(&catalog, options)?;
-        repository.claim(id).await?;
+        repository.claim(id, false).await?;
         history::check(cluster, repository).await?;
         let leases = Leases::new(repository);
         let run =
@@ -161,6 +163,8 @@ impl<'a> Run<'a> {
         let turns = [Semaphore::new(1), Semaphore::new(1)];
         let all_scanned = Notify::new();
         let mut scans = FuturesUnordered::new();
+        let newest = Cell::new(None);
+        let mut audit = pin!(audit(self.leases.repository, &newest));
         let mut pause = Duration::ZERO;
         loop {
             let backup;
@@ -173,6 +177,7 @@ impl<'a> Run<'a> {
                     tokio::select! {
                         biased;
                         outcome = &mut round => break outcome?,
+                        Err(error) = &mut audit => return Err(error),
                         Some(scanned) = scans.next() => {
                             scanned?;
                             if scans.is_empty() {
@@ -185,6 +190,7 @@ impl<'a> Run<'a> {
             if let Some(ControlFlow::Break(backup)) = backup.map(&mut *on_backup) {
                 return Ok(backup);
             }
+            newest.set(state.written.as_ref().map(|(backup, _)| backup.manifest));
             let orders = state.order_scans();
             if !orders.is_empty() {
                 scans.push(self.scan_all(orders, &turns));
@@ -192,16 +198,18 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The buckets of the newest continuous backup, except for those that lack an object.
+    /// The buckets of the newest continuous backup, unless that lacks an object.
     async fn resume(self, writer: &ChangeWriter<'_>) -> Result<BTreeMap<BucketId, BucketState>, BackupError> {
         let repository = self.leases.repository;
         self.exclude_prunes().await?;
         let newest = repository.newest_shipped(BackupTime(self.cluster.ask(Request::Now).await?)).await?;
         let newest = newest.filter(|newest| newest.contents.is_encrypted == repository.recipient.is_some());
         let mut buckets = BTreeMap::new();
-        for bucket in newest.iter().flat_map(Backup::buckets) {
-            let check = async { repository.check_present(repository.needed_by(bucket).await?).await };
-            if intact(check.await)?.is_some() {
+        if let Some(newest) = newest
+            && intact(repository.check_complete(newest.manifest).await)?.is_some()
+        {
+            writer.foundation.replace(vec![Name::Manifest(newest.manifest)]);
+            for bucket in newest.buckets() {
                 buckets.insert(bucket.id, BucketState::resumed(bucket, writer.next_number(bucket.id)));
             }
         }
@@ -340,7 +348,8 @@ impl RunState<'_> {
             let Follower { bytes, positions, .. } = &self.buckets[id].follower;
             Followed { changes: self.writer.next_number(*id), bytes: *bytes, positions: positions.clone() }
         });
-        let mut body = ManifestBody { is_noted: false, buckets: followed.collect() };
+        let mut body =
+            ManifestBody { noted: last.map_or(0, |last| last.body.noted), buckets: followed.collect() };
         let is_in_time =
             self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
         let in_span = last.filter(|last| is_in_time && last.contents.is_whole == contents.is_whole);
@@ -356,35 +365,59 @@ impl RunState<'_> {
             changes: self.writer.objects.get(),
         };
         if !is_known {
-            repository.put_private(Name::Catalog(leases.run, manifest.contents), &catalog).await?;
-            repository.put(Name::Contents(leases.run, manifest.contents), &contents).await?;
+            self.describe(manifest, &catalog, &contents).await?;
         }
+        repository.check_present(self.writer.foundation.clone().take()).await?;
         let buckets = contents.buckets.len();
         let items = contents.buckets.values().map(|scan| scan.items).sum();
         let Contents { is_encrypted: encrypted, has_secrets: secrets, .. } = contents;
-        let is_idle =
-            |last: &Backup| last.body.buckets == body.buckets && time.since(last.manifest.time) < HEARTBEAT;
-        if !is_known || !in_span.is_some_and(is_idle) {
-            self.publish(manifest, &mut body).await?;
+        let is_idle = is_known && in_span.is_some_and(|last| last.body.buckets == body.buckets);
+        if !is_idle || last.is_some_and(|last| time.since(last.manifest.time) >= HEARTBEAT) {
+            self.publish(manifest, &mut body, is_idle).await?;
             self.written = Some((Backup { manifest, body, contents }, catalog));
         }
         let uploaded_bytes = repository.uploaded_bytes();
         Ok(CreatedBackup { complete_until, time, buckets, items, uploaded_bytes, encrypted, secrets })
     }
 
-    async fn publish(&mut self, manifest: Manifest, body: &mut ManifestBody) -> Result<(), BackupError> {
+    async fn describe(
+        &self,
+        manifest: Manifest,
+        catalog: &Catalog,
+        contents: &Contents,
+    ) -> Result<(), BackupError> {
+        let repository = self.run.leases.repository;
+        let names = [Name::Catalog, Name::Contents].map(|name| name(manifest.run, manifest.contents));
+        let bases = contents.buckets.values().map(|scan| Name::Items(scan.base));
+        self.writer.foundation.borrow_mut().extend(bases.chain(names));
+        repository.put_private(names[0], catalog).await?;
+        repository.put(names[1], contents).await
+    }
+
+    async fn publish(
+        &mut self,
+        manifest: Manifest,
+        body: &mut ManifestBody,
+        is_idle: bool,
+    ) -> Result<(), BackupError> {
         let Run { cluster, leases, .. } = self.run;
         if Instant::now() >= self.next_check {
             // The pauses grow, so that two copies that have begun together soon see each other.
             self.next_check = Instant::now() + self.started.elapsed().min(HEARTBEAT);
             history::check(cluster, leases.repository).await?;
         }
-        body.is_noted = cluster.ask(Request::Note { run: manifest.run, time: manifest.time.0 }).await?;
+        let Manifest { run, time, .. } = manifest;
+        let needs_note = !is_idle || time.since(BackupTime(body.noted)) > IDLE_NOTE_PAUSE;
+        if needs_note && cluster.ask(Request::Note { run, time: time.0 }).await? {
+            body.noted = time.0;
+        }
         leases.check()?;
-        leases.repository.put(Name::Manifest(manifest), &*body).await?;
-        if let Err(lapsed) = leases.check() {
-            // A prune may have overlooked both the lease and the manifest.
-            return leases.repository.delete(&[Name::Manifest(manifest)]).await.and(Err(lapsed));
+        let name = Name::Manifest(manifest);
+        leases.repository.put(name, &*body).await?;
+        // The disk may have been swapped meanwhile, or a prune may have overlooked both the lease and the manifest.
+        let present = leases.repository.check_present(self.writer.foundation.replace(vec![name])).await;
+        if let Err(error) = leases.check().and(present) {
+            return leases.repository.delete(&[name]).await.and(Err(error));
         }
         leases.repository.put(Name::Receipt(manifest), &()).await
     }
@@ -456,6 +489,20 @@ impl BucketState {
             self.scanning = None;
         }
         Ok((is_settled && is_due, follower.bytes - bytes))
+    }
+}
+
+/// Fails when the `newest` backup of a run has lost an object. The next run then scans.
+async fn audit(repository: &Repository, newest: &Cell<Option<Manifest>>) -> Result<Infallible, BackupError> {
+    loop {
+        sleep(HEARTBEAT).await;
+        let Some(manifest) = newest.get() else { continue };
+        match repository.check_complete(manifest).await {
+            Ok(objects) => sleep(AUDIT_PAUSE.mul_f64(objects as f64)).await,
+            Err(error) if repository.has(Name::Manifest(manifest)).await? => return Err(error),
+            // It was pruned meanwhile.
+            Err(_) => {}
+        }
     }
 }
 

@@ -19,7 +19,6 @@ use crate::repository::{Repository, intact};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use siphasher::sip::SipHasher13;
-use std::future::ready;
 use std::pin::pin;
 use tokio::sync::Semaphore;
 use troupe_base::ids::{BucketId, PartitionKey};
@@ -57,8 +56,10 @@ impl Scanner<'_> {
             base.chunks.extend(part.chunks);
             base.lists.extend(part.lists);
         }
-        let base = self.put_ids(self.id("base", &base), &base).await?;
-        Ok(Scan { base, day, inherited: Vec::new(), first_changes, items, bytes })
+        let id = self.put_ids(self.id("base", &base), &base).await?;
+        // The disk may have been swapped during the scan. From here on, the base stands for its chunks.
+        self.check_present(&base.chunks).await?;
+        Ok(Scan { base: id, day, inherited: Vec::new(), first_changes, items, bytes })
     }
 
     fn groups(&self) -> impl Stream<Item = Result<Vec<ListedPartition>, BackupError>> {
@@ -97,7 +98,7 @@ impl Scanner<'_> {
         let found = if self.repository.has(Name::Items(chunk)).await? {
             Base { chunks: vec![chunk], lists: Vec::new() }
         } else if let Some(chunks) = self.repository.get_if_intact::<Vec<ObjectId>>(Name::Items(list)).await?
-            && self.has_all(&chunks).await?
+            && intact(self.check_present(&chunks).await)?.is_some()
         {
             Base { chunks, lists: vec![list] }
         } else {
@@ -107,9 +108,8 @@ impl Scanner<'_> {
         Ok(Some(found))
     }
 
-    async fn has_all(&self, chunks: &[ObjectId]) -> Result<bool, BackupError> {
-        let lookups = stream::iter(chunks).map(|id| self.repository.has(Name::Items(*id)));
-        lookups.buffer_unordered(REQUESTS_MAX).try_all(ready).await
+    async fn check_present(&self, chunks: &[ObjectId]) -> Result<(), BackupError> {
+        self.repository.check_present(chunks.iter().copied().map(Name::Items)).await
     }
 
     /// Reads and stores a group. Its id is computed from the items that were read, which may be newer than the index.

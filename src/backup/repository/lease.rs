@@ -7,12 +7,10 @@
 //! A lease ends by itself. Its age is measured by the store's clock alone, and its holder gives up well before that.
 
 use super::Repository;
-use super::names::{Name, RunId};
+use super::names::RunId;
 use crate::error::BackupError;
 use crate::limits::{LEASE_EXPIRY, LEASE_RENEWAL, LEASE_VALIDITY};
 use crate::record::BackupTime;
-use object_store::path::Path;
-use object_store::{ObjectStoreExt, PutPayload};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -115,9 +113,10 @@ impl<'r> Leases<'r> {
 
     pub(crate) async fn release(&self, purpose: Purpose) {
         let mut held = self.held.lock().await;
-        if held.remove(&purpose) {
-            // After a failure, the lease expires.
-            let _ = self.remove(self.run, purpose).await;
+        if held.remove(&purpose)
+            && let Err(error) = self.remove(self.run, purpose).await
+        {
+            log::warn!("a lease stays until it expires: {error}");
         }
     }
 
@@ -131,31 +130,23 @@ impl<'r> Leases<'r> {
         }
     }
 
-    /// The leases of all runs, expired ones included. It fails if the repository was emptied or unmounted.
+    /// The leases of all runs, expired ones included.
     async fn list(&self) -> Result<Vec<Lease>, BackupError> {
-        let Repository { store, location, .. } = self.repository;
-        let objects = store.list_with_delimiter(None).await.map_err(|error| location.failure(error))?.objects;
-        if !objects.iter().any(|object| Name::parse(object.location.as_ref()) == Some(Name::Repository)) {
-            return Err(BackupError::NoRepository(location.to_string()));
-        }
-        let leases = objects.iter().filter_map(|object| {
-            let (run, purpose) = object.location.as_ref().strip_prefix("lease-")?.split_once('-')?;
+        let leases = self.repository.list("").await?.into_iter().filter_map(|child| {
+            let (run, purpose) = child.name.strip_prefix("lease-")?.split_once('-')?;
             let purpose = match purpose {
                 "scan" => Purpose::Scan,
                 "prune" => Purpose::Prune,
                 node => Purpose::Ship(node.parse().ok()?),
             };
-            let renewed = BackupTime(object.last_modified.timestamp_millis().try_into().ok()?);
+            let (_, renewed) = child.object?;
             Some(Lease { run: RunId(u64::from_str_radix(run, 16).ok()?), purpose, renewed })
         });
         Ok(leases.collect())
     }
 
     pub(crate) async fn remove(&self, run: RunId, purpose: Purpose) -> Result<(), BackupError> {
-        match self.repository.store.delete(&path(run, purpose)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.repository.location.failure(error)),
-        }
+        self.repository.delete(&[path(run, purpose)]).await
     }
 
     async fn keep_renewing(&self) -> Result<Infallible, BackupError> {
@@ -179,12 +170,8 @@ impl<'r> Leases<'r> {
     }
 
     async fn write(&self, purpose: Purpose) -> Result<(), BackupError> {
-        let Repository { store, location, .. } = self.repository;
-        store
-            .put(&path(self.run, purpose), PutPayload::new())
-            .await
-            .map(drop)
-            .map_err(|error| location.failure(error))
+        let Repository { storage, location, .. } = self.repository;
+        storage.put(&path(self.run, purpose), Vec::new()).await.map_err(|error| location.failure(error))
     }
 }
 
@@ -195,10 +182,10 @@ impl Lease {
     }
 }
 
-fn path(run: RunId, purpose: Purpose) -> Path {
-    Path::from(match purpose {
+fn path(run: RunId, purpose: Purpose) -> String {
+    match purpose {
         Purpose::Scan => format!("lease-{run}-scan"),
         Purpose::Ship(node) => format!("lease-{run}-{node}"),
         Purpose::Prune => format!("lease-{run}-prune"),
-    })
+    }
 }

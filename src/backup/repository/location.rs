@@ -1,11 +1,11 @@
+use super::storage::{Storage, create_folder};
 use crate::error::BackupError;
 use crate::limits::{REQUEST_TIMEOUT, RETRY_PAUSE, STORE_PATIENCE};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::{fmt, fs, io};
 
@@ -37,34 +37,18 @@ impl RepositoryLocation {
     /// Creates a folder, but not its parents: their absence usually means that a disk is not mounted.
     pub(super) fn prepare(&self) -> Result<(), BackupError> {
         let RepositoryLocation::Folder(path) = self else { return Ok(()) };
-        match fs::create_dir(path) {
-            Err(source) if source.kind() != io::ErrorKind::AlreadyExists => {
-                Err(BackupError::Folder { path: path.clone(), source })
+        create_folder(path).map_err(|error| self.failure(error))?;
+        match fs::metadata(path.join("repository")).map(|file| file.uid()) {
+            Ok(owner) if rustix::process::geteuid().is_root() && ![0, NOBODY].contains(&owner) => {
+                Err(BackupError::OtherOwner(owner))
             }
-            _ => match fs::metadata(path.join("repository")).map(|file| file.uid()) {
-                Ok(owner) if rustix::process::geteuid().is_root() && ![0, NOBODY].contains(&owner) => {
-                    Err(BackupError::OtherOwner(owner))
-                }
-                _ => Ok(()),
-            },
+            _ => Ok(()),
         }
     }
 
-    /// Refuses an object of a folder that really lies elsewhere.
-    pub(super) fn check_inside(&self, object: &str) -> Result<(), BackupError> {
-        let RepositoryLocation::Folder(root) = self else { return Ok(()) };
-        let path = root.join(object);
-        let is_linked = path.ancestors().skip(1).take(object.matches('/').count()).any(Path::is_symlink);
-        if is_linked { Err(BackupError::Link(path)) } else { Ok(()) }
-    }
-
-    pub(super) fn connect(&self) -> Result<Box<dyn ObjectStore>, BackupError> {
+    pub(super) fn connect(&self) -> Result<Storage, BackupError> {
         match self {
-            RepositoryLocation::Folder(path) => {
-                fs::read_dir(path).map_err(|source| BackupError::Folder { path: path.clone(), source })?;
-                let store = LocalFileSystem::new_with_prefix(path).map_err(|error| self.failure(error))?;
-                Ok(Box::new(store.with_fsync(true).with_automatic_cleanup(true)))
-            }
+            RepositoryLocation::Folder(path) => Ok(Storage::folder(path.clone())),
             RepositoryLocation::S3 { bucket, prefix } => {
                 // It fails only if it was done before.
                 let _ = rustls::crypto::ring::default_provider().install_default();
@@ -87,6 +71,8 @@ impl RepositoryLocation {
                 let store = builder
                     .with_bucket_name(bucket)
                     .with_allow_http(is_plain)
+                    // Not every store has it.
+                    .with_disable_bulk_delete(true)
                     // A small container has no certificates, and plain HTTP needs none.
                     .with_config(
                         AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates),
@@ -101,21 +87,24 @@ impl RepositoryLocation {
                         max_retries: usize::MAX,
                         retry_timeout: STORE_PATIENCE,
                     })
-                    .build();
-                Ok(Box::new(PrefixStore::new(store.map_err(|error| self.failure(error))?, prefix.clone())))
+                    .build()
+                    .map_err(|error| self.failure(error.into()))?;
+                Ok(Storage::Objects(Box::new(PrefixStore::new(store, prefix.clone()))))
             }
         }
     }
 
-    pub(super) fn failure(&self, error: object_store::Error) -> BackupError {
+    pub(super) fn failure(&self, source: io::Error) -> BackupError {
         let advice = match self {
-            RepositoryLocation::Folder(_) => "Check the folder's permissions and its free space",
+            RepositoryLocation::Folder(_) => {
+                "Check the path, its permissions, and that its disk is mounted and has room"
+            }
             RepositoryLocation::S3 { .. } => {
                 "Check AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and that the S3 bucket \
                  exists and has room"
             }
         };
-        BackupError::Store { location: self.to_string(), source: Box::new(error), advice }
+        BackupError::Store { location: self.to_string(), source, advice }
     }
 }
 

@@ -4,33 +4,31 @@ pub(crate) mod encryption;
 pub(crate) mod lease;
 pub(crate) mod location;
 pub(crate) mod names;
+pub(crate) mod storage;
 
 use super::error::BackupError;
-use super::limits::{
-    CLOCK_SKEW_MAX, DELETIONS_MAX, EXPANSION_MAX, LOOKUPS_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX,
-};
+use super::limits::{CLOCK_SKEW_MAX, EXPANSION_MAX, LOOKUPS_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX};
 use super::record::{BackupTime, decode, encode};
 use encryption::{PrivateKeys, Recipient};
+use futures_util::future::try_join_all;
 use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use location::RepositoryLocation;
-use names::{Backup, Base, BucketBackup, Contents, Manifest, Name, RunId};
-use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use names::{Backup, Base, Contents, Manifest, Name, RunId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::ready;
 use std::io::{self, Read};
+use storage::{Child, Storage};
 use troupe_base::ids::ClusterId;
 
 type ManifestStream<'r> = LocalBoxStream<'r, Result<Manifest, BackupError>>;
 
 /// The backups of one cluster.
 pub struct Repository {
-    pub(super) store: Box<dyn ObjectStore>,
+    storage: Storage,
     pub(super) location: RepositoryLocation,
     keys: Option<PrivateKeys>,
     pub(crate) recipient: Option<Recipient>,
@@ -79,12 +77,11 @@ impl Repository {
     /// Opens a repository for new backups, which are encrypted if there is a `recipient`. The first one initialises it.
     ///
     /// # Errors
-    /// Why the folder or the S3 settings cannot be used.
+    /// Why the S3 settings cannot be used.
     pub fn open_or_create(
         location: &RepositoryLocation,
         recipient: Option<Recipient>,
     ) -> Result<Repository, BackupError> {
-        location.prepare()?;
         Ok(Repository::new(location.connect()?, location.clone(), None, recipient))
     }
 
@@ -125,13 +122,13 @@ impl Repository {
     }
 
     pub(crate) fn new(
-        store: Box<dyn ObjectStore>,
+        storage: Storage,
         location: RepositoryLocation,
         keys: Option<PrivateKeys>,
         recipient: Option<Recipient>,
     ) -> Repository {
         Repository {
-            store,
+            storage,
             location,
             keys,
             recipient,
@@ -142,9 +139,16 @@ impl Repository {
 
     /// Checks that `cluster` may add backups. Otherwise the empty cluster that replaces a lost one would bury the backups
     /// that it is about to restore, and a forgotten option would put plain items beside encrypted ones.
-    pub(crate) async fn claim(&self, cluster: ClusterId) -> Result<(), BackupError> {
+    /// A repository that `has_existed` is not begun anew.
+    pub(crate) async fn claim(&self, cluster: ClusterId, has_existed: bool) -> Result<(), BackupError> {
+        if !has_existed {
+            self.location.prepare()?;
+        }
         self.cluster.set(Some(cluster));
         match self.get(Name::Repository).await {
+            Err(BackupError::Missing(_)) if has_existed => {
+                return Err(BackupError::Vanished(self.location.to_string()));
+            }
             Err(BackupError::Missing(_)) => self.put(Name::Repository, &()).await?,
             Err(BackupError::NotAuthentic(_)) => {
                 return Err(BackupError::OtherCluster(self.location.to_string()));
@@ -178,11 +182,7 @@ impl Repository {
         let object = self.pack(name, &content, to).map_err(BackupError::Encoding)?;
         drop(content);
         self.uploaded_bytes.set(self.uploaded_bytes.get() + object.len() as u64);
-        self.store
-            .put(&path(name), object.into())
-            .await
-            .map(drop)
-            .map_err(|error| self.location.failure(error))
+        self.storage.put(&name.to_string(), object).await.map_err(|error| self.location.failure(error))
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, name: Name) -> Result<T, BackupError> {
@@ -199,15 +199,8 @@ impl Repository {
 
     /// Downloads, checks, decrypts and decompresses an object.
     pub(crate) async fn content(&self, name: Name) -> Result<Vec<u8>, BackupError> {
-        let object = match self.store.get(&path(name)).await {
-            Err(object_store::Error::NotFound { .. }) => return Err(BackupError::Missing(name.to_string())),
-            Ok(object) if object.meta.size > OBJECT_BYTES_MAX => {
-                return Err(BackupError::Damaged(name.to_string()));
-            }
-            Ok(object) => object.bytes().await,
-            Err(error) => Err(error),
-        };
-        self.unpack(name, &object.map_err(|error| self.location.failure(error))?)
+        let object = self.found(self.storage.get(&name.to_string()).await)?;
+        self.unpack(name, &object.ok_or_else(|| BackupError::Missing(name.to_string()))?)
     }
 
     pub(crate) async fn contents(&self, manifest: Manifest) -> Result<Contents, BackupError> {
@@ -232,14 +225,27 @@ impl Repository {
         Ok(None)
     }
 
-    /// The objects that hold a bucket's items.
-    pub(crate) async fn needed_by(&self, bucket: BucketBackup<'_>) -> Result<Vec<Name>, BackupError> {
-        let Base { chunks, lists } = self.get(Name::Items(bucket.scan.base)).await?;
-        Ok(chunks.into_iter().chain(lists).map(Name::Items).chain(bucket.changes()).collect())
+    /// What a backup needs, besides the objects that were read to find that out.
+    pub(crate) async fn needed(&self, manifest: Manifest) -> Result<Vec<Name>, BackupError> {
+        let mut names = vec![Name::Catalog(manifest.run, manifest.contents)];
+        for bucket in self.backup(manifest).await?.buckets() {
+            let Base { chunks, lists } = self.get(Name::Items(bucket.scan.base)).await?;
+            names.extend(chunks.into_iter().chain(lists).map(Name::Items).chain(bucket.changes()));
+        }
+        Ok(names)
+    }
+
+    /// Fails if a backup lacks an object. Returns how many it has looked up.
+    pub(crate) async fn check_complete(&self, manifest: Manifest) -> Result<usize, BackupError> {
+        let names = self.needed(manifest).await?;
+        self.check_present(names.iter().copied()).await.map(|()| names.len())
     }
 
     /// Fails if one of them is missing.
-    pub(crate) async fn check_present(&self, names: Vec<Name>) -> Result<(), BackupError> {
+    pub(crate) async fn check_present(
+        &self,
+        names: impl IntoIterator<Item = Name>,
+    ) -> Result<(), BackupError> {
         let check = async |name| {
             if self.has(name).await? { Ok(()) } else { Err(BackupError::Missing(name.to_string())) }
         };
@@ -247,41 +253,31 @@ impl Repository {
     }
 
     pub(crate) async fn has(&self, name: Name) -> Result<bool, BackupError> {
-        match self.store.head(&path(name)).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
-            found => found.map(|_| true).map_err(|error| self.location.failure(error)),
-        }
+        Ok(self.found(self.storage.look_up(&name.to_string()).await)?.is_some())
     }
 
-    /// Deletes in order. A folder would work on several files at once, and an S3 store takes them in one request.
-    pub(crate) async fn delete(&self, names: &[Name]) -> Result<(), BackupError> {
-        let is_folder = matches!(self.location, RepositoryLocation::Folder(_));
-        for names in names.chunks(if is_folder { 1 } else { DELETIONS_MAX }) {
-            self.location.check_inside(&names[0].to_string())?;
-            self.delete_together(names).await?;
-        }
-        Ok(())
-    }
-
-    async fn delete_together(&self, names: &[Name]) -> Result<(), BackupError> {
-        let paths: Vec<_> = names.iter().map(|name| Ok(path(*name))).collect();
-        let mut outcomes = self.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(outcome) = outcomes.next().await {
-            match outcome {
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.location.failure(error)),
-            }
-        }
-        Ok(())
+    /// Deletes all at the same time.
+    pub(crate) async fn delete(&self, names: &[impl ToString]) -> Result<(), BackupError> {
+        let deletions =
+            names.iter().map(async |name| self.found(self.storage.delete(&name.to_string()).await));
+        try_join_all(deletions).await.map(drop)
     }
 
     /// The objects below a folder with their sizes, in any order. Other people's files are left out.
     pub(crate) fn objects(&self, folder: &str) -> LocalBoxStream<'_, Result<(Name, u64), BackupError>> {
-        let listed = self.store.list(Some(&Path::from(folder))).map_err(|error| self.location.failure(error));
-        let named = |object: object_store::ObjectMeta| {
-            Name::parse(object.location.as_ref()).map(|name| (name, object.size))
-        };
-        listed.try_filter_map(move |object| ready(Ok(named(object)))).boxed_local()
+        let pages = stream::try_unfold(vec![folder.to_owned()], move |mut folders| async move {
+            let Some(folder) = folders.pop() else { return Ok(None) };
+            let mut objects = Vec::new();
+            for Child { name, object } in self.list(&folder).await? {
+                let path = format!("{folder}/{name}");
+                match object {
+                    Some((bytes, _)) => objects.extend(Name::parse(&path).map(|name| Ok((name, bytes)))),
+                    None => folders.push(path),
+                }
+            }
+            Ok::<_, BackupError>(Some((stream::iter(objects), folders)))
+        });
+        pages.try_flatten().boxed_local()
     }
 
     /// The backups whose time is not after `latest`, the newest first. A time that is exactly that of a backup names it, so
@@ -326,14 +322,17 @@ impl Repository {
 
     /// The names of the folders within a folder.
     pub(crate) async fn folders(&self, folder: &str) -> Result<Vec<String>, BackupError> {
-        let listed = self.store.list_with_delimiter(Some(&Path::from(folder))).await;
-        let folders = listed.map_err(|error| self.location.failure(error))?.common_prefixes;
-        Ok(folders.iter().filter_map(Path::filename).map(str::to_owned).collect())
+        let children = self.list(folder).await?.into_iter();
+        Ok(children.filter(|child| child.object.is_none()).map(|child| child.name).collect())
     }
-}
 
-fn path(name: Name) -> Path {
-    Path::from(name.to_string())
+    async fn list(&self, folder: &str) -> Result<Vec<Child>, BackupError> {
+        Ok(self.found(self.storage.list(folder).await)?.unwrap_or_default())
+    }
+
+    fn found<T>(&self, outcome: io::Result<T>) -> Result<Option<T>, BackupError> {
+        storage::found(outcome).map_err(|error| self.location.failure(error))
+    }
 }
 
 /// `None` if an object is missing, damaged or not authentic.

@@ -66,8 +66,8 @@ pub(crate) struct Manifest {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ManifestBody {
-    /// Whether the cluster has noted the manifest. A full one cannot.
-    pub(crate) is_noted: bool,
+    /// The latest time that the cluster has noted for the run; zero if its disks were always full.
+    pub(crate) noted: u64,
     /// In the order of [`Contents::buckets`].
     pub(crate) buckets: Vec<Followed>,
 }

@@ -352,7 +352,7 @@ impl<'a> Restore<'a> {
 
     async fn warn_of_source(&mut self, backup: &Backup, is_origin: bool) -> Result<(), BackupError> {
         // Unlike the mark of a fork, this cannot be deleted from the repository.
-        if is_origin && backup.body.is_noted && history::is_unknown(self.cluster, backup.manifest).await? {
+        if is_origin && history::is_unknown(self.cluster, backup.manifest, &backup.body).await? {
             self.report.warnings.push(FOREIGN.to_owned());
         }
         if self.repository.has(Name::Fork).await? {
@@ -530,16 +530,6 @@ impl<'a> Restore<'a> {
 async fn with_nearest_times(repository: &Repository, asked: BackupTime, error: BackupError) -> BackupError {
     let Some(lost) = error.object().and_then(Name::parse) else { return error };
     let Ok(manifests) = repository.manifests(None).try_collect::<Vec<_>>().await else { return error };
-    let is_usable = async |manifest: Manifest| {
-        let Ok(backup) = repository.backup(manifest).await else { return false };
-        for bucket in backup.buckets() {
-            if repository.needed_by(bucket).await.is_ok_and(|names| names.contains(&lost)) {
-                return false;
-            }
-        }
-        let is_named = backup.buckets().any(|bucket| lost == Name::Items(bucket.scan.base));
-        !is_named && lost != Name::Catalog(manifest.run, manifest.contents)
-    };
     let (mut later, earlier): (Vec<_>, Vec<_>) =
         manifests.into_iter().partition(|manifest| manifest.time > asked);
     later.reverse();
@@ -547,7 +537,7 @@ async fn with_nearest_times(repository: &Repository, asked: BackupTime, error: B
     for mut side in [&earlier[..], &later[..]] {
         let mut nearest = None;
         while let Some(&middle) = side.get(side.len() / 2) {
-            if is_usable(middle).await {
+            if repository.needed(middle).await.is_ok_and(|names| !names.contains(&lost)) {
                 nearest = Some(middle.time.to_string());
                 side = &side[..side.len() / 2];
             } else {

@@ -3,6 +3,7 @@ use super::world::{IDENTITY, private_keys, recipient};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::{Contents, Followed, Manifest, ManifestBody, Name, ObjectId, RunId, Scan};
+use crate::repository::storage::Storage;
 use crate::{BackupError, BackupTime, PrivateKeys, Recipient, Repository, RepositoryLocation};
 use object_store::memory::InMemory;
 use proptest::prelude::*;
@@ -12,7 +13,12 @@ use troupe_control::{CorsRule, Limits, Permissions, Quotas, Revocation};
 use troupe_shard::{LogId, LogPosition};
 
 fn repository(keys: Option<PrivateKeys>, recipient: Option<Recipient>) -> Repository {
-    let repository = Repository::new(Box::new(InMemory::new()), "memory".parse().unwrap(), keys, recipient);
+    let repository = Repository::new(
+        Storage::Objects(Box::new(InMemory::new())),
+        "s3://memory".parse().unwrap(),
+        keys,
+        recipient,
+    );
     repository.cluster.set(Some(ClusterId([7; 32])));
     repository
 }
@@ -47,7 +53,7 @@ fn what_is_stored_has_fixed_bytes() {
         format!("0100010001{bucket}e3b0c44298fc1c149afbf4c8996fb9240401050607010203")
     );
     let positions = [(NodeId([1; 32]), LogPosition { log: LogId(4), offset: 5 })].into();
-    let body = ManifestBody { is_noted: true, buckets: vec![Followed { changes: 2, bytes: 3, positions }] };
+    let body = ManifestBody { noted: 1, buckets: vec![Followed { changes: 2, bytes: 3, positions }] };
     assert_eq!(hex::encode(encode(&body)), format!("0101020301{bucket}0405"));
 
     let permissions = Permissions { read: true, write: false, owner: false };

@@ -91,3 +91,23 @@ async fn a_cluster_that_cannot_store_notes_is_backed_up_and_not_taken_for_a_copy
     assert_eq!(warnings(&world).await, "");
     world.create().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_run_writes_to_its_cluster_once_an_hour_and_a_copy_is_still_noticed() {
+    let original = filled(2);
+    let early = original.copy();
+    let watch = async {
+        sleep(Duration::from_secs(30)).await;
+        let notes = original.cluster.notes.borrow().clone();
+        let hourly = original.copy();
+        sleep(Duration::from_secs(3000)).await;
+        assert!(original.times().await.len() > 20 && *original.cluster.notes.borrow() == notes);
+        assert!(matches!(early.create().await, Err(BackupError::Diverged(_))));
+        sleep(Duration::from_secs(900)).await;
+        assert!(matches!(hourly.create().await, Err(BackupError::Diverged(_))));
+    };
+    tokio::select! {
+        ended = original.ship(usize::MAX) => panic!("{ended:?}"),
+        () = watch => {}
+    }
+}

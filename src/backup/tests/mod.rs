@@ -1,5 +1,6 @@
 //! Backups of a cluster in memory, under virtual time. `tests/cluster` has the tests with real nodes.
 
+mod disks;
 mod forgery;
 mod formats;
 mod histories;

@@ -228,7 +228,10 @@ async fn a_continuous_backup_notices_that_its_repository_was_emptied() {
             world.store.delete(&path).await.unwrap();
         }
     };
-    assert!(matches!(tokio::join!(world.ship(30), empty).0, Err(BackupError::NoRepository(_))));
+    assert!(matches!(
+        tokio::join!(world.ship(30), empty).0,
+        Err(BackupError::Missing(_) | BackupError::LeaseLapsed)
+    ));
 }
 
 #[tokio::test(start_paused = true)]

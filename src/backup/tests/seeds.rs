@@ -57,10 +57,7 @@ async fn work(world: &World, lifetime: Duration) {
                 1 => world.create().await.map(drop),
                 _ => world.prune(cluster.below(5).into()).await.map(drop),
             };
-            assert!(
-                matches!(outcome, Ok(()) | Err(BackupError::Outpaced(_) | BackupError::NoRepository(_))),
-                "{outcome:?}"
-            );
+            assert!(matches!(outcome, Ok(()) | Err(BackupError::Outpaced(_))), "{outcome:?}");
         }
     };
     let began = tokio::time::Instant::now();

@@ -3,6 +3,7 @@
 use super::model::{Items, Model};
 use crate::capture::Run;
 use crate::repository::lease::{Leases, Purpose};
+use crate::repository::storage::Storage;
 use crate::{
     BackupError, BackupOptions, BackupTime, Cluster, CreatedBackup, Meter, PartitionFilter, PrivateKeys,
     Recipient, Repository, Restore, RestoreMode, RestoreOptions, RestoreReport, RestoreTime, Retention,
@@ -64,7 +65,7 @@ impl World {
     pub(super) async fn ship(&self, mut count: usize) -> Result<CreatedBackup, BackupError> {
         let World { cluster, options, meter, .. } = self;
         let leases = &Leases::new(&self.repository);
-        self.repository.claim(cluster.id).await?;
+        self.repository.claim(cluster.id, false).await?;
         leases.take(Purpose::Ship(NODE)).await?;
         let run = Run {
             cluster: Cluster(cluster),
@@ -158,8 +159,8 @@ fn slow(store: &Arc<InMemory>, keys: Option<PrivateKeys>, recipient: Option<Reci
         ..ThrottleConfig::default()
     };
     Repository::new(
-        Box::new(ThrottledStore::new(Arc::clone(store), delays)),
-        "memory".parse().unwrap(),
+        Storage::Objects(Box::new(ThrottledStore::new(Arc::clone(store), delays))),
+        "s3://memory".parse().unwrap(),
         keys,
         recipient,
     )

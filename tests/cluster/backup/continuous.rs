@@ -61,7 +61,7 @@ fn a_repository_that_cannot_be_used_is_an_alarm_and_a_new_cluster_leaves_old_bac
     cluster.start_node(0);
     wait_for_text("have vanished", || alarms(&cluster));
     cluster.stop(0);
-    fs::remove_dir_all(&repository.location).unwrap();
+    assert!(!Path::new(&repository.location).exists());
     fs::rename(unmounted, &repository.location).unwrap();
 
     let new = Cluster::start_at_once(&program(), 1, "", &repository.settings());

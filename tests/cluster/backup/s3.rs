@@ -108,3 +108,46 @@ fn a_node_ships_over_a_slow_link_beside_a_prune_and_serves_and_stops_while_the_s
     fill(&client, "p", 1, 2, 1);
     cluster.stop(0);
 }
+
+/// A proxy that answers the deletion of several objects as Google's store does.
+fn without_bulk_deletion(server: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap();
+    let serve = move |mut client: TcpStream| {
+        let mut server = TcpStream::connect(server)?;
+        let mut answers = (server.try_clone()?, client.try_clone()?);
+        thread::spawn(move || std::io::copy(&mut answers.0, &mut answers.1));
+        let mut piece = [0; 16 << 10];
+        while let bytes @ 1.. = client.read(&mut piece)? {
+            if piece.starts_with(b"POST ") {
+                client.write_all(
+                    b"HTTP/1.1 400 NotImplemented\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+                )?;
+                break;
+            }
+            server.write_all(&piece[..bytes])?;
+        }
+        server.shutdown(Shutdown::Both)
+    };
+    thread::spawn(move || {
+        listener.incoming().take(1000).flatten().for_each(|client| _ = thread::spawn(move || serve(client)));
+    });
+    addr
+}
+
+#[test]
+#[ignore = "needs garage"]
+fn a_store_without_bulk_deletion_is_pruned() {
+    let (server, mut repository) = s3_server();
+    repository
+        .environment
+        .insert("AWS_ENDPOINT_URL", format!("http://{}", without_bulk_deletion(server.s3_addr)));
+    let cluster = Cluster::start(1);
+    let cli = &cluster.members[0].cli;
+    for _ in 0..2 {
+        fill(&cluster.client(0), "p", 2, 2, 8);
+        repository.run(cli, "create");
+    }
+    assert_eq!(repository.run(cli, "prune --keep 1ms")["deletedBackups"], 1);
+    assert_eq!(repository.run(cli, "verify")["backups"], 1);
+}

@@ -1,0 +1,208 @@
+//! Where the bytes of objects are: in a folder, or in an S3 store.
+//!
+//! A disk can drop out or be swapped at any moment, and the path then leads elsewhere. So each operation opens the folder,
+//! recognises it by its file `repository`, and works through that descriptor. None is kept, so the disk can be unmounted.
+
+use crate::limits::OBJECT_BYTES_MAX;
+use crate::record::BackupTime;
+use object_store::{ObjectStore, ObjectStoreExt};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::UNIX_EPOCH;
+
+const MARKER: &str = "repository";
+
+/// Its errors have the kind `NotFound` only for what the repository lacks.
+pub(crate) enum Storage {
+    Folder(Arc<Folder>),
+    Objects(Box<dyn ObjectStore>),
+}
+
+pub(crate) struct Folder {
+    path: PathBuf,
+    /// The [`MARKER`], as it was first seen. Backups stay readable without one.
+    marker: OnceLock<Vec<u8>>,
+}
+
+/// An object or a folder.
+pub(crate) struct Child {
+    pub(crate) name: String,
+    /// The size, and the time of the last write by the store's clock. `None` for a folder.
+    pub(crate) object: Option<(u64, BackupTime)>,
+}
+
+impl Storage {
+    pub(crate) fn folder(path: PathBuf) -> Storage {
+        Storage::Folder(Arc::new(Folder { path, marker: OnceLock::new() }))
+    }
+
+    /// The object appears whole or not at all. It is durable when this returns, unless it is empty, as leases are.
+    pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
+        match self {
+            Storage::Objects(store) => Ok(store.put(&name.into(), bytes.into()).await.map(drop)?),
+            Storage::Folder(folder) => {
+                let write = move |root: &Path, name: &str| match write(root, name, &bytes) {
+                    // A prune has removed a folder that was empty.
+                    Err(error) if error.kind() == ErrorKind::NotFound => write(root, name, &bytes),
+                    written => written,
+                };
+                folder.run(name, write).await
+            }
+        }
+    }
+
+    /// An object that is too large is not returned whole.
+    pub(super) async fn get(&self, name: &str) -> io::Result<Vec<u8>> {
+        match self {
+            Storage::Objects(store) => {
+                let object = store.get(&name.into()).await?;
+                Ok(if object.meta.size > OBJECT_BYTES_MAX {
+                    Vec::new()
+                } else {
+                    object.bytes().await?.into()
+                })
+            }
+            Storage::Folder(folder) => folder.run(name, read).await,
+        }
+    }
+
+    pub(super) async fn look_up(&self, name: &str) -> io::Result<()> {
+        match self {
+            Storage::Objects(store) => Ok(store.head(&name.into()).await.map(drop)?),
+            Storage::Folder(folder) => {
+                folder.run(name, |root, name| root.join(name).metadata().map(drop)).await
+            }
+        }
+    }
+
+    pub(super) async fn delete(&self, name: &str) -> io::Result<()> {
+        match self {
+            Storage::Objects(store) => Ok(store.delete(&name.into()).await?),
+            Storage::Folder(folder) => folder.run(name, delete).await,
+        }
+    }
+
+    pub(super) async fn list(&self, name: &str) -> io::Result<Vec<Child>> {
+        let store = match self {
+            Storage::Objects(store) => store,
+            Storage::Folder(folder) => return folder.run(name, list).await,
+        };
+        let listed = store.list_with_delimiter(Some(&name.into())).await?;
+        let folders = listed.common_prefixes.into_iter().map(|path| (path, None));
+        let objects = listed.objects.into_iter().map(|object| {
+            let written = BackupTime(object.last_modified.timestamp_millis().try_into().unwrap_or(0));
+            (object.location, Some((object.size, written)))
+        });
+        let children = folders.chain(objects);
+        Ok(children
+            .filter_map(|(path, object)| Some(Child { name: path.filename()?.to_owned(), object }))
+            .collect())
+    }
+}
+
+impl Folder {
+    async fn run<T: Send + 'static>(
+        self: &Arc<Folder>,
+        name: &str,
+        work: impl FnOnce(&Path, &str) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let folder = Arc::clone(self);
+        let name = name.to_owned();
+        let work = move || {
+            let is_known = folder.marker.get().is_some();
+            let opened = File::open(&folder.path)
+                .map_err(|error| if is_known { io::Error::other(error) } else { error })?;
+            let root = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+            let is_own = match found(read(&root, MARKER))? {
+                Some(marker) => *folder.marker.get_or_init(|| marker.clone()) == marker,
+                None => !is_known,
+            };
+            if is_own {
+                work(&root, &name)
+            } else {
+                Err(io::Error::other("its file `repository` is gone or was replaced"))
+            }
+        };
+        tokio::task::spawn_blocking(work).await?
+    }
+}
+
+/// `None` for what does not exist.
+pub(super) fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+fn read(root: &Path, name: &str) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(root.join(name))?.take(OBJECT_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn write(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    if name != MARKER {
+        root.join(MARKER).metadata()?;
+    }
+    parents(root, name)?.iter().try_for_each(|parent| create_folder(parent))?;
+    let path = root.join(name);
+    let staged = root.join(format!("{name}#{}", rand::random::<u64>()));
+    let sync = |file: &File| if bytes.is_empty() { Ok(()) } else { file.sync_all() };
+    let written = File::create_new(&staged).and_then(|mut file| {
+        file.write_all(bytes)?;
+        sync(&file)?;
+        fs::rename(&staged, &path)
+    });
+    written.inspect_err(|_| _ = fs::remove_file(staged))?;
+    sync(&parent(&path)?)
+}
+
+fn delete(root: &Path, name: &str) -> io::Result<()> {
+    let parents = parents(root, name)?;
+    fs::remove_file(root.join(name))?;
+    // It stops at the first one that is not empty.
+    let _ = parents.iter().rev().try_for_each(fs::remove_dir);
+    Ok(())
+}
+
+/// Names with other characters than ours are not touched: they may be unreadable.
+fn list(root: &Path, name: &str) -> io::Result<Vec<Child>> {
+    let is_plain = |name: &String| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let mut children = Vec::new();
+    for entry in fs::read_dir(root.join(name))? {
+        let entry = entry?;
+        if let Some(name) = entry.file_name().into_string().ok().filter(is_plain)
+            && let Some(file) = found(entry.path().metadata())?
+        {
+            let written = BackupTime(0).plus(file.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default());
+            children.push(Child { name, object: file.is_file().then_some((file.len(), written)) });
+        }
+    }
+    Ok(children)
+}
+
+/// The folders of an object, the outermost first.
+fn parents(root: &Path, name: &str) -> io::Result<Vec<PathBuf>> {
+    let parents: Vec<_> = name.match_indices('/').map(|(end, _)| root.join(&name[..end])).collect();
+    if parents.iter().any(|parent| parent.is_symlink()) {
+        return Err(io::Error::other(format!(
+            "{name} is behind a symbolic link, which could lead into another repository"
+        )));
+    }
+    Ok(parents)
+}
+
+pub(super) fn create_folder(path: &Path) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        created => created.and_then(|()| parent(path)?.sync_all()),
+    }
+}
+
+fn parent(path: &Path) -> io::Result<File> {
+    File::open(path.with_file_name("."))
+}
