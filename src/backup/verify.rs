@@ -55,9 +55,8 @@ const MISSING: &str = "missing";
 struct Verifier<'r> {
     repository: &'r Repository,
     result: Verification,
-    /// The objects of items and of changes that were listed. These are the many.
-    items: BTreeSet<ObjectId>,
-    changes: BTreeMap<(RunId, BucketId), BTreeSet<u64>>,
+    /// The hashes of the names that were read, which take less memory than those.
+    read: BTreeSet<ObjectId>,
     faults: BTreeMap<Name, ObjectFault>,
     /// The faults of each base that was visited.
     bases: BTreeMap<ObjectId, Vec<Name>>,
@@ -87,20 +86,10 @@ pub fn verify<'a>(
     meter: &'a Meter,
 ) -> LocalBoxFuture<'a, Result<Verification, BackupError>> {
     Box::pin(async move {
-        let (result, items, changes, faults, bases, ranges, runs, has_omission) = Default::default();
+        let (result, read, faults, bases, ranges, runs, has_omission) = Default::default();
         let current = Some(BTreeSet::new());
-        let mut verifier = Verifier {
-            repository,
-            result,
-            items,
-            changes,
-            faults,
-            bases,
-            ranges,
-            runs,
-            current,
-            has_omission,
-        };
+        let mut verifier =
+            Verifier { repository, result, read, faults, bases, ranges, runs, current, has_omission };
         verifier.read_all(meter).await?;
         meter.begin("Looking for missing objects", 0);
         verifier.is_faulty(Name::Repository).await?;
@@ -145,13 +134,7 @@ impl Verifier<'_> {
 
     /// Records how the read of an object has ended.
     fn note<T>(&mut self, name: Name, outcome: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
-        match name {
-            Name::Items(id) => _ = self.items.insert(id),
-            Name::Changes(run, bucket, number) => {
-                _ = self.changes.entry((run, bucket)).or_default().insert(number);
-            }
-            _ => {}
-        }
+        self.read.insert(ObjectId::of(&name.to_string()));
         let fault = match outcome {
             Err(BackupError::NoIdentity) => return Ok(None),
             Err(BackupError::Missing(_)) => MISSING,
@@ -171,14 +154,7 @@ impl Verifier<'_> {
 
     /// An object that was not listed may have been written since.
     async fn is_faulty(&mut self, name: Name) -> Result<bool, BackupError> {
-        let is_read = match name {
-            Name::Items(id) => self.items.contains(&id),
-            Name::Changes(run, bucket, number) => {
-                self.changes.get(&(run, bucket)).is_some_and(|read| read.contains(&number))
-            }
-            _ => false,
-        };
-        if !is_read {
+        if !self.read.contains(&ObjectId::of(&name.to_string())) {
             self.note(name, self.repository.content(name).await)?;
         }
         Ok(self.faults.contains_key(&name))

@@ -376,7 +376,7 @@ impl RunState<'_> {
             self.publish(manifest, &mut body, is_idle).await?;
             self.written = Some((Backup { manifest, body, contents }, catalog));
         }
-        let uploaded_bytes = repository.uploaded_bytes();
+        let uploaded_bytes = repository.uploaded_bytes.get();
         Ok(CreatedBackup { complete_until, time, buckets, items, uploaded_bytes, encrypted, secrets })
     }
 

@@ -34,7 +34,7 @@ pub struct Repository {
     pub(crate) recipient: Option<Recipient>,
     /// The cluster that every object must name: that of `repository`, or else of the first object that was read.
     pub(crate) cluster: Cell<Option<ClusterId>>,
-    uploaded_bytes: Cell<u64>,
+    pub(crate) uploaded_bytes: Cell<u64>,
 }
 
 /// Backups that follow each other without a gap. `backup create` makes a span of one.
@@ -162,10 +162,6 @@ impl Repository {
             return Err(BackupError::WouldBePlain);
         }
         Ok(())
-    }
-
-    pub(crate) fn uploaded_bytes(&self) -> u64 {
-        self.uploaded_bytes.get()
     }
 
     /// The object is durable when this returns, and appears whole or not at all. It is not encrypted.
