@@ -1,7 +1,7 @@
 //! Tells a cluster's own backups from those of a copy of it, which has the same id and the same keys.
 //!
 //! Before a run writes a manifest, it has the cluster *note* the manifest's time in an item. A copy has only the notes from
-//! before it was made, and so has a cluster that was set back. A manifest without a note is therefore of another history.
+//! before it was made, and so has a cluster that was set back. A manifest whose note it lacks is therefore of another history.
 
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::future::ready;
 
 /// Fails if the repository's last backups include one of another history, and then marks the repository for restores.
-/// Returns the time of the newest backup.
+/// Returns the time until which the newest backup is complete.
 pub(crate) async fn check(
     cluster: Cluster<'_>,
     repository: &Repository,
@@ -24,19 +24,18 @@ pub(crate) async fn check(
     let mut newest = None;
     let is_recent = |manifest: &Manifest| {
         // A backup from the future must not hide the others.
-        newest = newest.or(Some(manifest.time).filter(|time| *time <= latest));
+        newest = newest.or((manifest.time <= latest).then_some(manifest.complete_until));
         ready(Ok(newest.is_none_or(|newest| newest.since(manifest.time) <= HISTORY_SPAN)))
     };
     let recent: Vec<Manifest> =
         repository.manifests(None).take(HISTORY_BACKUPS_MAX).try_take_while(is_recent).try_collect().await?;
     let mut known_runs = BTreeSet::new();
     for manifest in recent {
-        if known_runs.contains(&manifest.run) || !is_unknown(cluster, manifest).await? {
-            known_runs.insert(manifest.run);
-            continue;
-        }
-        let body: Option<ManifestBody> = repository.get_if_intact(Name::Manifest(manifest)).await?;
-        if body.is_some_and(|body| body.is_noted) {
+        if !known_runs.contains(&manifest.run)
+            && let Some(body) = repository.get_if_intact(Name::Manifest(manifest)).await?
+            && known_runs.insert(manifest.run)
+            && is_unknown(cluster, manifest, &body).await?
+        {
             if !repository.has(Name::Fork).await? {
                 repository.put(Name::Fork, &()).await?;
             }
@@ -46,8 +45,12 @@ pub(crate) async fn check(
     Ok(newest)
 }
 
-/// Whether the cluster certainly has no note of this manifest, or of a later one of its run.
-pub(crate) async fn is_unknown(cluster: Cluster<'_>, manifest: Manifest) -> Result<bool, BackupError> {
+/// Whether the cluster certainly lacks the note that a manifest names, and any later one of its run.
+pub(crate) async fn is_unknown(
+    cluster: Cluster<'_>,
+    manifest: Manifest,
+    body: &ManifestBody,
+) -> Result<bool, BackupError> {
     let noted: Option<u64> = cluster.ask(Request::Noted(manifest.run)).await?;
-    Ok(noted.is_some_and(|noted| noted < manifest.time.0))
+    Ok(noted.is_some_and(|noted| noted < body.noted))
 }

@@ -1,7 +1,7 @@
 //! Reads every object of a repository, and finds the backups that need a damaged or a missing one. It writes nothing.
 
 use crate::error::BackupError;
-use crate::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, FAULTS_MAX, LOOKUPS_MAX};
+use crate::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, FAULTS_MAX};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::Repository;
@@ -55,9 +55,8 @@ const MISSING: &str = "missing";
 struct Verifier<'r> {
     repository: &'r Repository,
     result: Verification,
-    /// The objects of items and of changes that were listed. These are the many.
-    items: BTreeSet<ObjectId>,
-    changes: BTreeMap<(RunId, BucketId), BTreeSet<u64>>,
+    /// The hashes of the names that were read, which take less memory than those.
+    read: BTreeSet<ObjectId>,
     faults: BTreeMap<Name, ObjectFault>,
     /// The faults of each base that was visited.
     bases: BTreeMap<ObjectId, Vec<Name>>,
@@ -87,30 +86,19 @@ pub fn verify<'a>(
     meter: &'a Meter,
 ) -> LocalBoxFuture<'a, Result<Verification, BackupError>> {
     Box::pin(async move {
-        let (result, items, changes, faults, bases, ranges, runs, has_omission) = Default::default();
+        let (result, read, faults, bases, ranges, runs, has_omission) = Default::default();
         let current = Some(BTreeSet::new());
-        let mut verifier = Verifier {
-            repository,
-            result,
-            items,
-            changes,
-            faults,
-            bases,
-            ranges,
-            runs,
-            current,
-            has_omission,
-        };
+        let mut verifier =
+            Verifier { repository, result, read, faults, bases, ranges, runs, current, has_omission };
         verifier.read_all(meter).await?;
         meter.begin("Looking for missing objects", 0);
         verifier.is_faulty(Name::Repository).await?;
         verifier.result.forked = repository.has(Name::Fork).await?;
         let read = async |manifest| Ok((manifest, repository.get(Name::Manifest(manifest)).await));
-        let mut manifests = repository.manifests(None).map_ok(read).try_buffered(DOWNLOADS_MAX);
+        let mut manifests = repository.written_manifests(None).map_ok(read).try_buffered(DOWNLOADS_MAX);
         while let Some((manifest, body)) = manifests.try_next().await? {
             verifier.visit(manifest, body).await?;
         }
-        verifier.find_lost_manifests().await?;
         let Verifier { mut result, mut faults, .. } = verifier;
         // A prune beside the verification has deleted these.
         faults.retain(|name, fault| fault.fault != MISSING || fault.backups > 0 || *name == Name::Repository);
@@ -144,45 +132,9 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    async fn find_lost_manifests(&mut self) -> Result<(), BackupError> {
-        let repository = self.repository;
-        let look = async |(receipt, _)| {
-            let Name::Receipt(manifest) = receipt else { return Ok(None) };
-            // A prune may have deleted both since the listing.
-            let is_lost = !repository.has(Name::Manifest(manifest)).await? && repository.has(receipt).await?;
-            Ok(is_lost.then_some(manifest))
-        };
-        let mut outcomes = repository.objects("receipts").map_ok(look).try_buffer_unordered(LOOKUPS_MAX);
-        while self.faults.len() <= FAULTS_MAX
-            && let Some(lost) = outcomes.try_next().await?
-        {
-            self.faults.extend(lost.map(|manifest| {
-                let name = Name::Manifest(manifest);
-                let time = Some(manifest.time);
-                (
-                    name,
-                    ObjectFault {
-                        object: name.to_string(),
-                        fault: MISSING,
-                        backups: 1,
-                        from: time,
-                        to: time,
-                    },
-                )
-            }));
-        }
-        Ok(())
-    }
-
     /// Records how the read of an object has ended.
     fn note<T>(&mut self, name: Name, outcome: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
-        match name {
-            Name::Items(id) => _ = self.items.insert(id),
-            Name::Changes(run, bucket, number) => {
-                _ = self.changes.entry((run, bucket)).or_default().insert(number);
-            }
-            _ => {}
-        }
+        self.read.insert(ObjectId::of(&name.to_string()));
         let fault = match outcome {
             Err(BackupError::NoIdentity) => return Ok(None),
             Err(BackupError::Missing(_)) => MISSING,
@@ -202,14 +154,7 @@ impl Verifier<'_> {
 
     /// An object that was not listed may have been written since.
     async fn is_faulty(&mut self, name: Name) -> Result<bool, BackupError> {
-        let is_read = match name {
-            Name::Items(id) => self.items.contains(&id),
-            Name::Changes(run, bucket, number) => {
-                self.changes.get(&(run, bucket)).is_some_and(|read| read.contains(&number))
-            }
-            _ => false,
-        };
-        if !is_read {
+        if !self.read.contains(&ObjectId::of(&name.to_string())) {
             self.note(name, self.repository.content(name).await)?;
         }
         Ok(self.faults.contains_key(&name))
@@ -228,7 +173,10 @@ impl Verifier<'_> {
         };
         if faults.is_empty() {
             self.result.newest_intact.get_or_insert(time);
-        } else if !self.repository.has(Name::Manifest(manifest)).await? {
+        } else if !self.repository.has(Name::Manifest(manifest)).await?
+            && !self.repository.has(Name::Receipt(manifest)).await?
+        {
+            // A prune has deleted both since the listing.
             return Ok(());
         }
         self.result.backups += 1;

@@ -57,16 +57,16 @@ async fn work(world: &World, lifetime: Duration) {
                 1 => world.create().await.map(drop),
                 _ => world.prune(cluster.below(5).into()).await.map(drop),
             };
-            assert!(
-                matches!(outcome, Ok(()) | Err(BackupError::Outpaced(_) | BackupError::NoRepository(_))),
-                "{outcome:?}"
-            );
+            assert!(matches!(outcome, Ok(()) | Err(BackupError::Outpaced(_))), "{outcome:?}");
         }
     };
     let began = tokio::time::Instant::now();
     let write = async {
         while began.elapsed() < lifetime {
             cluster.write_random_batch(8, 12).await;
+            if cluster.below(40) == 0 {
+                cluster.stall.set(Duration::from_secs(3));
+            }
             cluster.pause(if cluster.below(20) == 0 { 3_000 } else { 30 }).await;
         }
     };
