@@ -450,6 +450,12 @@ pub const WATCH_INDEX_BYTES_MAX: usize = 16 << 10;
 /// Partitions that a watch reads side by side. They share the bytes of one page. A larger item is read in its turn.
 pub const WATCH_PARTITIONS_AHEAD: usize = 32;
 
+/// Bytes of item events after which a watch sends an id, also within a page. A lost connection repeats no more than that.
+pub const WATCH_ID_INTERVAL_BYTES: usize = 32 << 10;
+
+/// What an item's event takes beside its sort key and values, roughly.
+pub const WATCH_ITEM_BYTES_FIXED: usize = 128;
+
 /// The shortest and the longest time after which a watch renews the seen markers of quiet partitions, in seconds. Between
 /// the two, it renews them when a range poll would.
 pub const WATCH_MARKER_RENEWAL_S: [u64; 2] = [15, 900];

@@ -112,6 +112,8 @@ mutations! {
     PositionSentBeforeItsItems,
     /// A watch that resumes during the listing of a bucket sends only changes.
     ListingNotResumed,
+    /// A watch that continues the read of a partition takes the later marker for all of it.
+    ContinuedReadCoversItsBeginning,
     /// A watch takes logged items for read although the replica that logged them did not answer.
     LogPassedWithoutItsReplica,
     /// A node leaves the cursor of a change log that it cannot reach out of a watch's position.

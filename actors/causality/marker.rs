@@ -13,12 +13,15 @@ use troupe_base::limits::MARKER_BYTES_MAX;
 /// as seen: the reader may get duplicates, but misses nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
-    /// The pairs, in any order. One of them may hold the time of issue instead of a position.
+    /// The pairs, in any order. Two of them may hold the time of issue and a flag instead of a position.
     pub seen: Vec<(WriterId, u64)>,
 }
 
 /// The pair of this writer id holds the time of issue. Writer ids are random, so no shard has it.
 const ISSUED: WriterId = WriterId(u64::from_be_bytes(*b"issued!!"));
+
+/// The pair of this writer id is present in a marker that does not expire.
+const LASTING: WriterId = WriterId(u64::from_be_bytes(*b"lasting!"));
 
 impl SeenMarker {
     /// The same positions, with the time at which the read that found them began.
@@ -32,9 +35,29 @@ impl SeenMarker {
         self.seen.iter().find(|(writer, _)| *writer == ISSUED).map(|(_, time)| WallMs(*time))
     }
 
+    /// The same marker for a reader that learns of collected deletions in another way. It does not expire.
+    #[must_use]
+    pub fn lasting(&self) -> SeenMarker {
+        SeenMarker { seen: self.seen.iter().copied().chain([(LASTING, 0)]).collect() }
+    }
+
+    /// Whether it was made by [`SeenMarker::lasting`].
+    pub fn is_lasting(&self) -> bool {
+        self.seen.contains(&(LASTING, 0))
+    }
+
+    /// The marker of a reader that has seen one part of a range up to this one, and the rest up to `later`.
+    #[must_use]
+    pub fn meet(&self, later: &SeenMarker) -> SeenMarker {
+        let lower = |&(writer, time): &(WriterId, u64)| {
+            later.seen.iter().find(|pair| pair.0 == writer).map(|pair| (writer, time.min(pair.1)))
+        };
+        SeenMarker { seen: self.seen.iter().filter_map(lower).collect() }
+    }
+
     /// The pairs of replicas.
     pub fn positions(&self) -> impl Iterator<Item = (WriterId, u64)> {
-        self.seen.iter().copied().filter(|(writer, _)| *writer != ISSUED)
+        self.seen.iter().copied().filter(|(writer, _)| ![ISSUED, LASTING].contains(writer))
     }
 }
 

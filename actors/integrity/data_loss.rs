@@ -231,7 +231,7 @@ impl LocalShards for DataLossStatus {
 // cannot: followers carry on after a crash, and must start over after a restore.
 //
 // ```text
-// 1798761600123456789 0     which folder `store` is, and when it replaced another one, in milliseconds (0: never)
+// 1798761600123456789 0     which folder `store` is, and when it replaced another one or a loss was accepted, in milliseconds (0: never)
 // ```
 
 const FILE: &str = "last-restore";
@@ -249,11 +249,16 @@ pub fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> u64 {
     if let Some(time) = saved.and_then(|(_, time)| time.parse().ok()) {
         return time;
     }
-    let time = if had_store { wall_now().0 } else { 0 };
-    if let Err(error) = whole_file::replace(metadata_dir, FILE, format!("{folder} {time}\n").as_bytes()) {
-        log::warn!("cannot write the file `{FILE}`: {error}. Followers will start over after the next start");
+    record_restore(metadata_dir, if had_store { wall_now().0 } else { 0 })
+}
+
+/// Saves `time_ms` as the result of later calls of [`last_restore_ms`], and returns it.
+pub fn record_restore(metadata_dir: &Path, time_ms: u64) -> u64 {
+    let folder = folder_identity(metadata_dir).unwrap_or_default();
+    if let Err(error) = whole_file::replace(metadata_dir, FILE, format!("{folder} {time_ms}\n").as_bytes()) {
+        log::warn!("cannot write the file `{FILE}`: {error}. Followers may misjudge the next start");
     }
-    time
+    time_ms
 }
 
 /// What no copy of the folder has: its time of creation, or its inode if the file system keeps none.

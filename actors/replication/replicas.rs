@@ -12,7 +12,7 @@ use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey
 use troupe_causality::{Item, SeenMarker};
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_polls::bucket_watch::{LoggedChanges, WatchedBuckets};
-use troupe_polls::feed::{BucketFeed, BucketPosition, PartitionsFeed};
+use troupe_polls::feed::{BucketFeed, BucketPosition, PartitionPosition, PartitionsFeed};
 use troupe_polls::poll::ReadSetSubscription;
 use troupe_polls::range_poll::{RangeChanges, marker_renewal};
 use troupe_quorum::index::IndexPages;
@@ -354,9 +354,10 @@ impl Replicas {
     pub fn partitions_feed(
         &self,
         layout_changes: watch::Receiver<()>,
-        partitions: impl IntoIterator<Item = (Partition, Option<SeenMarker>)>,
+        partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
+        prunes: bool,
     ) -> PartitionsFeed {
-        PartitionsFeed::new(Arc::clone(self.router()), layout_changes, partitions)
+        PartitionsFeed::new(Arc::clone(self.router()), layout_changes, partitions, prunes)
     }
 
     /// What has changed in a bucket since `positions`, up to about `bytes_max` of keys. Unlike a feed, it costs writers no
@@ -372,7 +373,7 @@ impl Replicas {
     ) -> Result<LoggedChanges, ReadError> {
         self.operations
             .watched_buckets
-            .watch(self.router(), bucket, String::new(), positions)
+            .watch(self.router(), bucket, String::new(), positions, u64::MAX)
             .collect(bytes_max)
             .await
     }

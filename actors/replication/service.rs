@@ -273,21 +273,18 @@ impl Inner {
         };
         let hashes = hashes.into_iter().map(WireHash).collect();
         let may_vote = shards.may_read(partition.shard());
-        let Changes { marker, since, .. } = match changes {
-            Ok(changes) => changes,
-            Err(PollError::MarkerExpired) => {
-                return Ok(
-                    ChangesAnswer { may_vote, reach: None, since: WireSince::Expired, hashes }.encode()
-                );
+        let reach = changes.as_ref().ok().and_then(|changes| changes.marker.seen.first().copied());
+        let since = match changes.as_ref().map(|changes| &changes.since) {
+            Ok(Since::Everything) => WireSince::Everything,
+            Ok(Since::Recent(keys)) => {
+                WireSince::Recent(keys.iter().map(|key| key.as_str().into()).collect())
             }
+            Ok(Since::Unseen) => WireSince::Unseen,
+            Err(PollError::MarkerExpired) => WireSince::Expired,
+            Err(PollError::MarkerLost) => WireSince::Lost,
             Err(PollError::TooMany | PollError::Stopping) => return Err(Refusal::Stopping),
         };
-        let since = match &since {
-            Since::Everything => WireSince::Everything,
-            Since::Recent(keys) => WireSince::Recent(keys.iter().map(|key| key.as_str().into()).collect()),
-            Since::Unseen => WireSince::Unseen,
-        };
-        Ok(ChangesAnswer { may_vote, reach: marker.seen.first().copied(), since, hashes }.encode())
+        Ok(ChangesAnswer { may_vote, reach, since, hashes }.encode())
     }
 
     /// Waits for the next commit of an item, unless this replica holds the awaited state.
@@ -353,7 +350,9 @@ impl Inner {
                 SubscribeAnswer::Subscribed { may_vote: shards.may_read(shard) }
             }
             Err(PollError::TooMany) => SubscribeAnswer::TooMany,
-            Err(PollError::Stopping | PollError::MarkerExpired) => SubscribeAnswer::Stopping,
+            Err(PollError::Stopping | PollError::MarkerExpired | PollError::MarkerLost) => {
+                SubscribeAnswer::Stopping
+            }
         }
     }
 

@@ -357,7 +357,12 @@ impl ShardActor {
             }
             ShardRequest::Unsubscribe(poll) => self.unsubscribe(poll),
             ShardRequest::Changes { partition, range, marker, answer } => {
-                send(answer, self.core.changes(wall_now(), partition, &range, &marker));
+                let changes =
+                    match self.core.is_before_restore(&marker, self.address.change_logs.restored_at_ms()) {
+                        true => Err(PollError::MarkerLost),
+                        false => self.core.changes(wall_now(), partition, &range, &marker),
+                    };
+                send(answer, changes);
             }
             ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => send(answer, ()),
         }

@@ -38,6 +38,8 @@ pub struct LogPage {
     pub reached: LogPosition,
     /// Whether `reached` was the end of the log.
     pub is_end: bool,
+    /// See [`ChangeLogs::restored_at_ms`].
+    pub restored_at_ms: u64,
 }
 
 /// All change logs of a node.
@@ -50,6 +52,7 @@ pub struct ChangeLogs {
 struct LogTable {
     logs: BTreeMap<BucketId, Mutex<ChangeLog>>,
     next_id: u64,
+    restored_at_ms: u64,
 }
 
 #[derive(Debug)]
@@ -71,6 +74,18 @@ impl ChangeLogs {
     /// Sets the id of the next log. It must be random, so that no position of an earlier process is recognised.
     pub(super) fn seed(&self, next_id: u64) {
         self.table_mut().next_id = next_id;
+    }
+
+    /// When this node's store was last replaced by a copy, or an operator accepted a loss; 0 if never.
+    pub fn restored_at_ms(&self) -> u64 {
+        self.table().restored_at_ms
+    }
+
+    /// Sets [`ChangeLogs::restored_at_ms`], and signals it.
+    pub fn set_restored_at_ms(&self, time_ms: u64) {
+        let mut table = self.table_mut();
+        table.restored_at_ms = time_ms;
+        table.logs.values().for_each(|log| lock(log).signal());
     }
 
     /// Subscribes to a bucket's log. Every commit after this returns is in the log, and is signalled until the first result
@@ -127,7 +142,8 @@ impl ChangeLogs {
         prefix: &str,
         bytes_max: usize,
     ) -> Option<LogPage> {
-        Some(lock(self.table().logs.get(&bucket)?).read(from, prefix, bytes_max))
+        let table = self.table();
+        Some(lock(table.logs.get(&bucket)?).read(from, prefix, bytes_max, table.restored_at_ms))
     }
 
     /// Appends the items of a batch that snapshots already contain. A removed tombstone is no change: readers have
@@ -161,7 +177,7 @@ impl ChangeLogs {
             for (partition, sort_key) in of_bucket {
                 log.append((partition.key.clone(), sort_key.clone()), table.log_bytes_max());
             }
-            log.subscribers.iter().filter_map(Weak::upgrade).for_each(|signals| signals.notify_one());
+            log.signal();
         }
     }
 
@@ -181,6 +197,10 @@ impl LogTable {
 }
 
 impl ChangeLog {
+    fn signal(&self) {
+        self.subscribers.iter().filter_map(Weak::upgrade).for_each(|signals| signals.notify_one());
+    }
+
     fn append(&mut self, change: (PartitionKey, SortKey), bytes_max: usize) {
         self.bytes += change_bytes(&change);
         self.changes.push_back(change);
@@ -201,12 +221,24 @@ impl ChangeLog {
         }
     }
 
-    fn read(&self, from: Option<LogPosition>, prefix: &str, bytes_max: usize) -> LogPage {
+    fn read(
+        &self,
+        from: Option<LogPosition>,
+        prefix: &str,
+        bytes_max: usize,
+        restored_at_ms: u64,
+    ) -> LogPage {
         let end = LogPosition { log: self.id, offset: self.first + self.changes.len() as u64 };
         let from = from.filter(|from| from.log == self.id && from.offset <= end.offset);
         let older = from.and_then(|from| self.overflow.since(from.offset, prefix));
         let Some((from, older)) = from.zip(older) else {
-            return LogPage { is_continuous: false, changes: Vec::new(), reached: end, is_end: true };
+            return LogPage {
+                is_continuous: false,
+                changes: Vec::new(),
+                reached: end,
+                is_end: true,
+                restored_at_ms,
+            };
         };
         let start = from.offset.max(self.first);
         let newer = (start..).zip(self.changes.range((start - self.first) as usize..));
@@ -223,7 +255,7 @@ impl ChangeLog {
             }
         }
         let reached = unread.next().map_or(end, |(offset, _)| LogPosition { offset, ..end });
-        LogPage { is_continuous: true, changes, reached, is_end: reached == end }
+        LogPage { is_continuous: true, changes, reached, is_end: reached == end, restored_at_ms }
     }
 }
 

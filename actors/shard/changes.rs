@@ -1,7 +1,7 @@
 //! What changed in a range since a seen marker.
 
+use super::dots::Dots;
 use std::collections::{BTreeSet, VecDeque};
-use troupe_base::clock::WallMs;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{ItemKey, PartitionHash, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
@@ -67,22 +67,18 @@ pub(super) struct RecentChanges {
     opened: Option<Dot>,
     /// The first position that was committed since.
     first_commit: Option<u64>,
-    /// The last writer id of the previous epoch, and the highest of its positions that the rows may have.
-    previous: Option<Dot>,
     changes_max: usize,
 }
 
 impl RecentChanges {
-    /// Starts with a history that reaches up to `committed`, and remembers at most `changes_max` commits. If another
-    /// epoch came before, `previous` is its last writer id, with the watermark that it left.
-    pub(super) fn new(committed: Option<Dot>, previous: Option<Dot>, changes_max: usize) -> RecentChanges {
+    /// Starts with a history that reaches up to `committed`, and remembers at most `changes_max` commits.
+    pub(super) fn new(committed: Option<Dot>, changes_max: usize) -> RecentChanges {
         RecentChanges {
             floor: committed.map_or(0, |dot| dot.time),
             changes: VecDeque::new(),
             committed,
             opened: committed,
             first_commit: None,
-            previous,
             changes_max,
         }
     }
@@ -102,22 +98,23 @@ impl RecentChanges {
         self.changes.push_back((dot.time, key));
     }
 
-    /// What changed in a range since `marker`. `writers` are the shard's, oldest first.
+    /// What changed in a range since `marker`.
     pub(super) fn since(
         &self,
-        writers: &[WriterId],
+        dots: &Dots,
         partition: PartitionHash,
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Changes {
         // A marker that names a writer id no longer in the history would not be recognised. Positions continue under the
         // newest writer id.
-        let named = |dot: &Dot| match writers.last() {
-            Some(newest) if !writers.contains(&dot.writer) => (*newest, dot.time),
-            Some(_) | None => (dot.writer, dot.time),
-        };
+        let named = |dot: &Dot| (dots.end_of(dot.writer).map_or(dots.writer(), |_| dot.writer), dot.time);
         let reach = SeenMarker { seen: self.committed.iter().map(named).collect() };
-        let Some(after) = self.seen_up_to(writers, marker) else {
+        let position = |(writer, time): (WriterId, u64)| {
+            let end = dots.end_of(writer).or(is_on(Mutation::MarkerOfAnotherReplica).then_some(time))?;
+            Some(time.min(end))
+        };
+        let Some(after) = marker.positions().filter_map(position).max() else {
             return Changes { marker: reach, since: Since::Everything, unseen: None };
         };
         let since = if self.floor <= after {
@@ -129,18 +126,13 @@ impl RecentChanges {
         Changes { marker: reach, since, unseen: Some(Unseen { after: Position(after) }) }
     }
 
-    /// Whether the holder of `marker` may have received changes that a restore has undone. No row tells of those.
-    ///
-    /// The watermark proves a restore only to a marker beyond it, and only in the next epoch. So a marker from before
-    /// `restored_at` counts too, unless it names the present writer id: then the clock that dated it was behind.
-    pub(super) fn is_undone(&self, marker: &SeenMarker, restored_at: WallMs) -> bool {
-        let Some(issued) = marker.issued() else { return false };
-        let time_of = |dot: Dot| marker.positions().find(|pair| pair.0 == dot.writer).map(|pair| pair.1);
-        let is_ahead = self.previous.is_some_and(|end| time_of(end).is_some_and(|time| time > end.time));
-        let is_lost = self.opened.and_then(time_of).is_some_and(|time| !self.has_reached(time));
-        let is_older = issued < restored_at && self.committed.and_then(time_of).is_none();
-        ((is_ahead || is_lost) && !is_on(Mutation::MarkerAheadLowered))
-            || (is_older && !is_on(Mutation::MarkerFromBeforeRestoreAccepted))
+    /// Whether `marker` has a position that this history never reached, so that a restore has undone what its holder received.
+    pub(super) fn is_ahead(&self, dots: &Dots, marker: &SeenMarker) -> bool {
+        let is_ahead = |(writer, time): (WriterId, u64)| {
+            let was_opened = self.opened.is_some_and(|opened| opened.writer == writer);
+            dots.end_of(writer).is_some_and(|end| time > end) || (was_opened && !self.has_reached(time))
+        };
+        marker.issued().is_some() && marker.positions().any(is_ahead) && !is_on(Mutation::MarkerAheadLowered)
     }
 
     /// Whether this history can have had `position`. A disk that was rolled back to a clean stop resumes its epoch. The
@@ -149,23 +141,6 @@ impl RecentChanges {
         let is_within = |end: Option<Dot>| end.is_some_and(|end| position <= end.time);
         is_within(self.opened)
             || (self.first_commit.is_some_and(|first| first <= position) && is_within(self.committed))
-    }
-
-    /// The position up to which the reader has seen everything; `None` if that is not known.
-    ///
-    /// The rows of the previous epoch are a prefix of its last writer id's history. A restored image cuts that prefix off
-    /// at its watermark. Where the histories of earlier writer ids were cut off is not known.
-    fn seen_up_to(&self, writers: &[WriterId], marker: &SeenMarker) -> Option<u64> {
-        // If the first writer id has left the history, all remaining writer ids are newer.
-        let first = self.opened.map(|opened| opened.writer);
-        let since_opened = writers.iter().position(|writer| first == Some(*writer)).unwrap_or(0);
-        let position = |&(writer, time): &(WriterId, u64)| {
-            if writers[since_opened..].contains(&writer) || is_on(Mutation::MarkerOfAnotherReplica) {
-                return Some(time);
-            }
-            self.previous.filter(|previous| previous.writer == writer).map(|previous| time.min(previous.time))
-        };
-        marker.seen.iter().filter_map(position).max()
     }
 
     fn recent(&self, after: u64, partition: PartitionHash, range: &KeyRange) -> Vec<SortKey> {
@@ -184,18 +159,14 @@ impl RecentChanges {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_marker_beyond_the_watermark_or_from_before_a_restore_is_undone() {
-        let dot = |writer| Some(Dot { writer: WriterId(writer), time: 50 });
-        let is_undone = |writer, time, restored_at| {
-            let marker = SeenMarker { seen: vec![(WriterId(writer), time)] }.issued_at(WallMs(100));
-            RecentChanges::new(dot(2), dot(1), 8).is_undone(&marker, WallMs(restored_at))
-        };
-        assert!(!is_undone(1, 50, 0), "a crash");
-        assert!(is_undone(1, 51, 0));
-        assert!(is_undone(1, 50, 101) && is_undone(9, 50, 101));
-        assert!(!is_undone(1, 50, 100), "a crash after the restore");
-        assert!(!is_undone(2, 50, 101), "the restored replica issued it");
+    use crate::ShardLimits;
+    use troupe_base::clock::WallMs;
+    use troupe_base::ids::ShardIndex;
+    use troupe_store::{Epoch, ShardMeta};
+
+    fn dots_of(writer: u64) -> Dots {
+        let meta = ShardMeta::new(Epoch(1), vec![WriterId(writer)], 50);
+        Dots::open(ShardIndex::new(0).unwrap(), Some(&meta), Epoch(1), ShardLimits::default(), [0; 32])
     }
 
     #[test]
@@ -203,9 +174,9 @@ mod tests {
         let dot = |time| Dot { writer: WriterId(1), time };
         let undone = |recent: &RecentChanges| {
             let marker = |time| SeenMarker { seen: vec![(WriterId(1), time)] }.issued_at(WallMs(100));
-            [49, 50, 51, 89, 90, 95, 96].map(|time| recent.is_undone(&marker(time), WallMs(0)))
+            [49, 50, 51, 89, 90, 95, 96].map(|time| recent.is_ahead(&dots_of(1), &marker(time)))
         };
-        let mut recent = RecentChanges::new(Some(dot(50)), None, 8);
+        let mut recent = RecentChanges::new(Some(dot(50)), 8);
         assert_eq!(undone(&recent), [false, false, true, true, true, true, true]);
         recent.committed(dot(90), None);
         recent.committed(dot(95), None);
@@ -214,10 +185,9 @@ mod tests {
 
     #[test]
     fn a_position_continues_under_the_newest_writer_once_its_own_has_left_the_history() {
-        let recent = RecentChanges::new(Some(Dot { writer: WriterId(1), time: 5 }), None, 8);
-        let since = |marker: &SeenMarker| {
-            recent.since(&[WriterId(2)], PartitionHash([0; 16]), &KeyRange::all(), marker)
-        };
+        let recent = RecentChanges::new(Some(Dot { writer: WriterId(1), time: 5 }), 8);
+        let since =
+            |marker: &SeenMarker| recent.since(&dots_of(2), PartitionHash([0; 16]), &KeyRange::all(), marker);
         let marker = since(&SeenMarker::default()).marker;
         assert_eq!(since(&marker).unseen, Some(Unseen { after: Position(5) }));
     }

@@ -57,7 +57,7 @@ pub struct ShardLimits {
     pub writer_history_max: usize,
     /// How long a tombstone is kept for range polls.
     pub tombstone_delay_ms: u64,
-    /// When the store was last replaced by a copy; 0 if never. Older seen markers are refused.
+    /// The first value of [`crate::ChangeLogs::restored_at_ms`].
     pub restored_at_ms: u64,
     /// Bytes of the items that one group of conditional writes reads, and of those that it writes.
     pub proposal_bytes_max: usize,
@@ -180,7 +180,7 @@ impl ShardCore {
                 (meta.clock, meta.state, meta.collected_upto)
             });
         let clock = ShardClock::open(stored, dots.writer(), dots.committed_before(), dots.writers());
-        let recent = RecentChanges::new(dots.newest(), dots.previous(), limits.recent_changes_max);
+        let recent = RecentChanges::new(dots.newest(), limits.recent_changes_max);
         ShardCore {
             shard,
             node,
@@ -292,7 +292,7 @@ impl ShardCore {
     /// The changes in a range since `marker`, and a new marker that any snapshot taken from now on covers.
     ///
     /// # Errors
-    /// [`PollError::MarkerExpired`].
+    /// [`PollError::MarkerLost`], or else [`PollError::MarkerExpired`].
     pub fn changes(
         &self,
         now: WallMs,
@@ -300,10 +300,11 @@ impl ShardCore {
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Result<Changes, PollError> {
-        let mut changes = self.recent.since(self.dots.writers(), partition, range, marker);
-        if self.recent.is_undone(marker, WallMs(self.limits.restored_at_ms))
-            || self.horizon.expires(now, marker, &changes)
-        {
+        if self.recent.is_ahead(&self.dots, marker) {
+            return Err(PollError::MarkerLost);
+        }
+        let mut changes = self.recent.since(&self.dots, partition, range, marker);
+        if !marker.is_lasting() && self.horizon.expires(now, marker, &changes) {
             coverage::reach(Situation::MarkerExpires);
             return Err(PollError::MarkerExpired);
         }
@@ -311,6 +312,14 @@ impl ShardCore {
             changes.marker.seen = self.dots.newest().map(|dot| (dot.writer, dot.time)).into_iter().collect();
         }
         Ok(changes)
+    }
+
+    /// Whether `marker` was issued before the store lost writes. If it names the present writer id, it was not: the clock
+    /// that dated it was behind.
+    pub fn is_before_restore(&self, marker: &SeenMarker, restored_at_ms: u64) -> bool {
+        marker.issued().is_some_and(|issued| issued.0 < restored_at_ms)
+            && marker.positions().all(|(writer, _)| writer != self.dots.writer())
+            && !is_on(Mutation::MarkerFromBeforeRestoreAccepted)
     }
 
     /// Whether the shard's stored row or register is out of date. Item rows written from now on may rely on what it lacks.

@@ -20,6 +20,8 @@ pub(super) struct Dots {
     epoch: Epoch,
     /// Oldest first; the last one mints.
     writers: Vec<WriterId>,
+    /// See [`ShardMeta::ends`].
+    ends: Vec<u64>,
     newest: u64,
     /// A dot above the watermark must be stored together with a higher watermark.
     watermark: u64,
@@ -46,11 +48,12 @@ impl Dots {
     ) -> Dots {
         let is_epoch = |stored| stored == epoch || is_on(Mutation::WriterIdReusedAfterDataLoss);
         let is_resumed = meta.as_ref().is_some_and(|meta| is_epoch(meta.epoch) && !meta.writers.is_empty());
-        let (writers, watermark) =
-            meta.map_or((Vec::new(), 0), |meta| (meta.writers.clone(), meta.watermark));
+        let (writers, ends, watermark) = meta
+            .map_or_else(Default::default, |meta| (meta.writers.clone(), meta.ends.clone(), meta.watermark));
         let newest = if is_on(Mutation::WatermarkIgnored) { 0 } else { watermark };
         let writers_max = limits.writer_history_max;
-        let mut dots = Dots { epoch, writers, newest, watermark, writers_max, seed, drawn: 0, is_resumed };
+        let mut dots =
+            Dots { epoch, writers, ends, newest, watermark, writers_max, seed, drawn: 0, is_resumed };
         if !is_resumed {
             let is_reused = is_on(Mutation::WriterIdReusedAfterDataLoss);
             dots.begin_writer(first_writer(shard, if is_reused { Epoch(0) } else { epoch }));
@@ -68,11 +71,11 @@ impl Dots {
         self.writers.last().map(|&writer| Dot { writer, time: self.newest })
     }
 
-    /// For a shard that was just opened in a new epoch: the last writer id of the previous epoch, and the watermark that it
-    /// left.
-    pub(super) fn previous(&self) -> Option<Dot> {
-        let [.., writer, _] = *self.writers.as_slice() else { return None };
-        (!self.is_resumed).then_some(Dot { writer, time: self.newest })
+    /// The highest position of `writer` that the rows may have; `None` if it is none of this shard's. The rows are a prefix
+    /// of its history, which a restored image cuts off at its watermark.
+    pub(super) fn end_of(&self, writer: WriterId) -> Option<u64> {
+        let at = self.writers.iter().rposition(|known| *known == writer)?;
+        Some(self.ends.get(at).copied().unwrap_or(u64::MAX))
     }
 
     /// The writer id that mints now.
@@ -150,6 +153,7 @@ impl Dots {
         ShardMeta {
             epoch: self.epoch,
             writers: self.writers.clone(),
+            ends: self.ends.clone(),
             watermark,
             clock,
             state,
@@ -175,10 +179,12 @@ impl Dots {
 
     fn begin_writer(&mut self, writer: WriterId) {
         debug_assert!(!self.writers.contains(&writer), "a writer id begins once");
+        self.ends.resize(self.writers.len(), self.newest);
         self.writers.push(writer);
         let surplus = self.writers.len().saturating_sub(self.writers_max);
         coverage::reach_if(Situation::OldestWriterDropped, || surplus > 0);
         self.writers.drain(..surplus);
+        self.ends.drain(..surplus);
         self.watermark = 0;
     }
 }

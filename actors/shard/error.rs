@@ -201,12 +201,16 @@ pub enum PollError {
     /// The shard has reached its limit of pollers.
     #[error("too many polls are waiting: try again later")]
     TooMany,
-    /// The caller's marker is too old: a tombstone that it has not seen may have been collected, or a restore
-    /// may have undone what it has seen.
+    /// A tombstone that the holder of the marker has not seen may have been collected.
     #[error(
-        "the seen marker is older than a restore, or than deletions that were forgotten: poll once without it, and start again"
+        "the seen marker is older than deletions that were forgotten: poll once without it, and start again"
     )]
     MarkerExpired,
+    /// A restore may have undone what the holder of the marker has seen.
+    #[error(
+        "the store may have lost writes that the seen marker covers: keep your copy, and poll once without it"
+    )]
+    MarkerLost,
     #[error("the node is stopping: try again at another one")]
     Stopping,
 }

@@ -88,6 +88,8 @@ pub struct ShardMeta {
     pub epoch: Epoch,
     /// Every writer id that the shard minted from on this node, oldest first.
     pub writers: Vec<WriterId>,
+    /// For each of `writers` but the newest, the time that it had reached when the next one began.
+    pub ends: Vec<u64>,
     /// No dot of the newest writer id has a larger time.
     pub watermark: u64,
     /// The shard clock: for each writer id, the time up to which all of its dots in this shard were stored here when this
@@ -103,7 +105,8 @@ impl ShardMeta {
     pub fn new(epoch: Epoch, writers: Vec<WriterId>, watermark: u64) -> ShardMeta {
         let clock = Context::empty();
         let state = ShardState::Live;
-        ShardMeta { epoch, writers, watermark, clock, state, collected_upto: Position(0) }
+        let ends = vec![watermark; writers.len().saturating_sub(1)];
+        ShardMeta { epoch, writers, ends, watermark, clock, state, collected_upto: Position(0) }
     }
 }
 
@@ -238,7 +241,7 @@ impl Write {
             Write::RemoveItem { partition, sort_key, .. } => {
                 partition.key.as_str().len() + sort_key.as_str().len()
             }
-            Write::PutShardMeta { meta, .. } => 8 * meta.writers.len() + 16 * meta.clock.pairs().len(),
+            Write::PutShardMeta { meta, .. } => 16 * (meta.writers.len() + meta.clock.pairs().len()),
             Write::RaiseFormat(version) => size_of_val(version),
             Write::PutRegister { register, .. } => register.len(),
             Write::Outcomes { added, purged, .. } => added.bytes() + size_of_val(&purged[..]),

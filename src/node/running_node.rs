@@ -14,9 +14,11 @@ use troupe_admin::{
     VariableError, local,
 };
 use troupe_anti_entropy::CompareNow;
+use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
 use troupe_base::machine;
 use troupe_gateway::metrics::Exposition;
+use troupe_integrity::data_loss::record_restore;
 use troupe_integrity::repair::{RepairCommand, RepairKind};
 use troupe_membership::{MemberState, Membership};
 use troupe_transport::{LinkState, PeerAddr, Transport};
@@ -78,6 +80,9 @@ impl RunningNode for NodeParts {
     fn accept_data_loss(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
             let warning = jobs::data_loss_warning(&self.engine);
+            if self.engine.data_loss.warning().is_some() {
+                self.engine.shards.change_logs().set_restored_at_ms(record_restore(&self.dir, wall_now().0));
+            }
             self.engine.data_loss.accept().await;
             warning
         })

@@ -73,14 +73,29 @@ fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
         json!({ "seenMarker": page["seenMarker"], "timeout": 1 })
     };
     let before = resumed(&node);
+    let queries: [&[(&str, &str)]; 2] = [&[("partitions", r#"["pk"]"#)], &[]];
+    let ids = queries.map(|query| {
+        let mut follower = client.watch(query);
+        follower.until("ready");
+        follower.last_id.unwrap()
+    });
+    let reasons = |node: &Node| {
+        let reasons = |(query, id): (&[(&str, &str)], &String)| {
+            let mut follower = node.client().watch(&[query, &[("last_event_id", id.as_str())]].concat());
+            follower.until("ready");
+            follower.reasons.concat()
+        };
+        queries.into_iter().zip(&ids).map(reasons).collect::<Vec<_>>()
+    };
     let node = Node::dev_in(node.kill(), &[]);
     node.client().poll_range("pk", &before).expect(304);
+    assert_eq!(reasons(&node), ["", "expired"]);
 
     let home = node.kill();
     restore(&home, &snapshot);
     let node = Node::dev_in(home, &[]);
     let client = node.client();
-    check_error(&client.poll_range("pk", &before), 400, "SeenMarkerExpired");
+    check_error(&client.poll_range("pk", &before), 400, "SeenMarkerLost");
     assert_eq!(client.poll("pk", "changed", &changed.token, "1").expect(200).token(), old.token);
     let poll = client.poll_request("pk", "added", &added.token, "1");
     let gone = client.call(poll.without("accept").with("accept", "application/json")).expect(200);
@@ -89,7 +104,8 @@ fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
 
     let after = resumed(&node);
     let node = Node::dev_in(node.kill(), &[]);
-    check_error(&node.client().poll_range("pk", &before), 400, "SeenMarkerExpired");
+    check_error(&node.client().poll_range("pk", &before), 400, "SeenMarkerLost");
+    assert_eq!(reasons(&node), ["lost", "lost"]);
     assert_ne!(node.client().poll_range("pk", &after).status, 400);
 }
 

@@ -19,7 +19,7 @@ fn missing(cluster: &Cluster, at: usize) -> Vec<usize> {
 }
 
 /// Runs the command at a stopped node, which gets a new id.
-fn revive(cluster: &mut Cluster, at: usize) {
+pub(crate) fn revive(cluster: &mut Cluster, at: usize) {
     cluster.members[at].id = cluster.command(at, &["meta", "new-cluster", "--yes", "-q"]).trim().to_owned();
 }
 

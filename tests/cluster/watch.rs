@@ -2,6 +2,7 @@
 
 use crate::membership::wait_until_settled;
 use serde_json::{Value, json};
+use troupe_harness::absence::{SHORT_TOMBSTONE_DELAY, measure};
 use troupe_harness::events::Follower;
 use troupe_harness::{Client, Cluster, base64};
 
@@ -90,4 +91,50 @@ fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
         let contents = client.contents();
         followers.iter_mut().for_each(|follower| follower.until_equal(&contents));
     }
+}
+
+#[test]
+#[ignore = "slow: run `.ci/run`"]
+fn a_device_that_returns_after_restarts_and_forgotten_deletions_downloads_a_twentieth_at_most() {
+    for nodes in [1, 3] {
+        let downloads = measure(&mut Cluster::start_under(nodes, "", &[SHORT_TOMBSTONE_DELAY]), 2000);
+        assert!(20 * downloads.pruned <= downloads.first, "{nodes} nodes: {downloads:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow: run `.ci/run`"]
+fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() {
+    let mut cluster = Cluster::start(3);
+    change(&cluster.client(0), 0);
+    let check_lost = |followers: [Follower; 2], client: &Client| {
+        let followers = resume(followers, client);
+        assert!(followers.iter().all(|follower| follower.reasons.iter().any(|reason| reason == "lost")));
+        followers
+    };
+    let mut followers = QUERIES.map(|query| cluster.client(0).watch(query));
+    followers.iter_mut().for_each(|follower| _ = follower.until("ready"));
+    (0..3).for_each(|at| cluster.wait_until_incarnation_is_persisted(at));
+    for at in [1, 2] {
+        cluster.kill(at);
+        std::fs::remove_dir_all(cluster.home(at).path().join("meta/store")).unwrap();
+    }
+    [1, 2].into_iter().for_each(|at| cluster.start_node(at));
+    for at in [1, 2] {
+        troupe_harness::wait_until("the node knows its shards", || {
+            match cluster.gauge(at, "shards_recovering") {
+                0 => Err("none is recovering".to_owned()),
+                _ => Ok(()),
+            }
+        });
+    }
+    [1, 2].into_iter().for_each(|at| _ = cluster.command(at, &["repair", "lost-data", "--yes"]));
+    (0..3).for_each(|at| cluster.wait_until_served(at));
+    let followers = check_lost(followers, &cluster.client(0));
+
+    (0..3).for_each(|at| cluster.kill(at));
+    crate::new_cluster::revive(&mut cluster, 0);
+    cluster.start_node(0);
+    cluster.wait_until_served(0);
+    check_lost(followers, &cluster.client(0));
 }

@@ -18,6 +18,10 @@ pub struct Follower {
     pub last_id: Option<String>,
     /// The events of this stream so far: `reset *`, `reset pk`, `item pk/sk`, `ready`, `error code`.
     pub events: Vec<String>,
+    /// The reason of each reset of this stream.
+    pub reasons: Vec<String>,
+    /// The length of the lines that were read.
+    pub bytes: usize,
 }
 
 impl Client {
@@ -72,7 +76,16 @@ impl Follower {
         let head = Response::read(&mut reader, true)?;
         let unparsed = Vec::new();
         let events = Vec::new();
-        Ok(Follower { reader, unparsed, head, copy: Contents::new(), last_id: None, events })
+        Ok(Follower {
+            reader,
+            unparsed,
+            head,
+            copy: Contents::new(),
+            last_id: None,
+            events,
+            reasons: Vec::new(),
+            bytes: 0,
+        })
     }
 
     /// Disconnects, runs `meanwhile`, and resumes through `client`.
@@ -115,6 +128,7 @@ impl Follower {
         let mut comments = 0;
         while comments < 8 {
             let line = self.line()?;
+            self.bytes += line.len() + 1;
             match line.split_once(": ") {
                 Some(("event", value)) => value.clone_into(&mut name),
                 Some(("data", value)) => data = Some(serde_json::from_str::<Value>(value).unwrap()),
@@ -146,6 +160,7 @@ impl Follower {
                 event
             }
             "reset" => {
+                self.reasons.push(text(&data["reason"]));
                 self.copy.retain(|(pk, _), _| data["pk"].as_str().is_some_and(|dropped| dropped != pk));
                 format!("reset {}", data["pk"].as_str().unwrap_or("*"))
             }

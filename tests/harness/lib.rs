@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::new_without_default, reason = "a folder or a certificate is no default value")]
 
+pub mod absence;
 pub mod admin;
 pub mod answers;
 pub mod bystander;

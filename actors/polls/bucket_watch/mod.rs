@@ -43,7 +43,7 @@ pub struct BucketWatch {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum WatchStep {
     /// Changes may have been missed. A listing that begins now, together with the later steps, misses nothing.
-    Reset,
+    Reset { is_lost: bool },
     /// These items changed; there may be none. Read and deliver them, then call [`BucketWatch::delivered`].
     Changed(BTreeMap<PartitionKey, LoggedItems>),
     /// Nothing is left to read before [`BucketWatch::changed`] returns.
@@ -103,10 +103,15 @@ enum LogSignals {
 }
 
 impl BucketWatch {
-    fn new(watched: Arc<WatchedBucket>, prefix: String, positions: &[LogPosition]) -> BucketWatch {
+    fn new(
+        watched: Arc<WatchedBucket>,
+        prefix: String,
+        positions: &[LogPosition],
+        restored_at_ms: u64,
+    ) -> BucketWatch {
         let wake = Arc::new(Notify::new());
         let mut state = watched.shared.state();
-        let id = state.table.add(prefix.clone(), positions);
+        let id = state.table.add(prefix.clone(), positions, restored_at_ms);
         state.wakers.insert(id, Arc::clone(&wake));
         drop(state);
         BucketWatch { watched, id, prefix, wake, undelivered: Vec::new(), step_bytes: 0 }
@@ -114,7 +119,7 @@ impl BucketWatch {
 
     /// A watch of the same partitions that begins with a reset.
     pub(crate) fn without_positions(&self) -> BucketWatch {
-        BucketWatch::new(Arc::clone(&self.watched), self.prefix.clone(), &[])
+        BucketWatch::new(Arc::clone(&self.watched), self.prefix.clone(), &[], self.restored_at_ms())
     }
 
     /// The next step. Changes that were not reported as delivered are returned again.
@@ -130,7 +135,9 @@ impl BucketWatch {
             match plan {
                 WatchPlan::Wait => self.wake.notified().await,
                 WatchPlan::Unavailable => return Err(ReadError::Unavailable),
-                WatchPlan::Reset => return Ok(WatchStep::Reset),
+                WatchPlan::Reset | WatchPlan::Lost => {
+                    return Ok(WatchStep::Reset { is_lost: plan == WatchPlan::Lost });
+                }
                 WatchPlan::Idle => return Ok(WatchStep::Idle),
                 WatchPlan::Read(logs) => break logs,
             }
@@ -161,7 +168,7 @@ impl BucketWatch {
         self.step_bytes = CHANGE_PAGE_BYTES_MAX;
         while changes.is_continuous && !changes.is_caught_up && bytes < bytes_max {
             match self.next_step().await? {
-                WatchStep::Reset => changes = LoggedChanges::default(),
+                WatchStep::Reset { .. } => changes = LoggedChanges::default(),
                 WatchStep::Idle => changes.is_caught_up = true,
                 WatchStep::Changed(changed) => {
                     for (partition, logged) in changed {
@@ -226,6 +233,11 @@ impl BucketWatch {
         self.watched.shared.state().table.positions(self.id)
     }
 
+    /// The latest restore of a node that the watch has accounted for.
+    pub(crate) fn restored_at_ms(&self) -> u64 {
+        self.watched.shared.state().table.restored_at_ms(self.id)
+    }
+
     /// Whether every change that was acknowledged before the watch began was delivered.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.watched.shared.state().table.is_caught_up(self.id)
@@ -255,15 +267,16 @@ pub fn subscribe_to_log(router: &Router, bucket: BucketId) -> Arc<Notify> {
 }
 
 impl WatchedBuckets {
-    /// Watches the partitions of a bucket that begin with `prefix`, from the `positions` of an earlier watch.
+    /// Watches the partitions of a bucket that begin with `prefix`, from where an earlier watch ended.
     pub fn watch(
         &self,
         router: &Arc<Router>,
         bucket: BucketId,
         prefix: String,
         positions: &[LogPosition],
+        restored_at_ms: u64,
     ) -> BucketWatch {
-        BucketWatch::new(self.join(router, bucket), prefix, positions)
+        BucketWatch::new(self.join(router, bucket), prefix, positions, restored_at_ms)
     }
 
     fn join(&self, router: &Arc<Router>, bucket: BucketId) -> Arc<WatchedBucket> {

@@ -4,7 +4,7 @@
 //! present state of an item, so their order does not matter. A page that the listing has read ahead is no longer present
 //! once the logs name its partition, and is dropped.
 
-use super::{EmitEvent, Feed, FeedEvent};
+use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep, WatchedBuckets};
 use crate::range_poll::{RangeChange, RangeChanges};
 use futures_util::future::{join, join_all};
@@ -27,8 +27,11 @@ use troupe_store::range::KeyRange;
 pub struct BucketPosition {
     /// A cursor in the change log of each node.
     pub logs: Vec<LogPosition>,
-    /// While the bucket is being listed: the last partition that was sent whole, or nothing before the first.
-    pub listed_upto: Option<String>,
+    /// The latest restore of a node that the client has been told of, or that has lost nothing.
+    pub restored_at_ms: u64,
+    /// While the bucket is being listed: the last partition that was sent, or nothing before the first. If only a part of
+    /// it was sent, also the last sort key.
+    pub listed_upto: Option<(String, Option<SortKey>)>,
 }
 
 /// The changes of the partitions of a bucket whose keys begin with a prefix. Each replica logs a write at its own time, so
@@ -43,6 +46,8 @@ pub struct BucketFeed {
     listing: Option<BucketListing>,
     is_listings_turn: bool,
     owes_ready: bool,
+    /// Whether the client has no position yet.
+    is_new: bool,
     emitted: Option<BucketPosition>,
 }
 
@@ -54,8 +59,9 @@ struct ChangedItems {
 
 #[derive(Default)]
 struct BucketListing {
-    /// The last partition that was sent whole; empty before the first.
-    after: String,
+    /// See [`BucketPosition::listed_upto`]. A partition that was sent in part is the first of `next`.
+    upto: (String, Option<SortKey>),
+    unmarked: UnmarkedBytes,
     next: VecDeque<Partition>,
     /// The read of the first of `next`, once it is that partition's turn.
     reading: Option<RangeChanges>,
@@ -76,8 +82,8 @@ impl BucketListing {
         let next = self.next.iter().take(WATCH_PARTITIONS_AHEAD);
         let bytes_max = PAGE_BYTES_MAX / next.len().max(1);
         let begin = async |partition: &Partition| {
-            let mut changes =
-                RangeChanges::new(router, partition, KeyRange::all(), SeenMarker::default()).await?;
+            let rest = keys_after(self.upto.1.as_ref().filter(|_| partition == first));
+            let mut changes = RangeChanges::new(router, partition, rest, SeenMarker::default()).await?;
             changes.read_ahead(bytes_max).await;
             Ok::<_, ReadError>((partition.clone(), changes))
         };
@@ -98,21 +104,25 @@ impl BucketFeed {
         prefix: String,
         position: BucketPosition,
     ) -> BucketFeed {
-        let is_inside = |after: &String| after.is_empty() || after.starts_with(&prefix);
+        let is_inside = |(key, _): &(String, _)| key.is_empty() || key.starts_with(&prefix);
         let is_usable = position.listed_upto.as_ref().is_none_or(is_inside);
-        let BucketPosition { logs, listed_upto } =
+        let BucketPosition { logs, restored_at_ms, listed_upto } =
             if is_usable { position } else { BucketPosition::default() };
+        let listing = |upto: (String, Option<SortKey>)| {
+            let begun = PartitionKey::new(&upto.0).ok().filter(|_| upto.1.is_some());
+            let next = begun.map(|key| Partition::new(bucket, key)).into_iter().collect();
+            BucketListing { upto, next, ..BucketListing::default() }
+        };
         BucketFeed {
-            watch: buckets.watch(&router, bucket, prefix.clone(), &logs),
+            watch: buckets.watch(&router, bucket, prefix.clone(), &logs, restored_at_ms),
             router,
             bucket,
             prefix,
             changed: None,
-            listing: listed_upto
-                .filter(|_| !is_on(Mutation::ListingNotResumed))
-                .map(|after| BucketListing { after, ..BucketListing::default() }),
+            listing: listed_upto.filter(|_| !is_on(Mutation::ListingNotResumed)).map(listing),
             is_listings_turn: false,
             owes_ready: true,
+            is_new: logs.is_empty(),
             emitted: None,
         }
     }
@@ -130,9 +140,11 @@ impl BucketFeed {
                 self.emit_position(emit);
             }
             match step {
-                WatchStep::Reset => {
-                    emit(FeedEvent::Reset(None, &BucketPosition::default()));
+                WatchStep::Reset { is_lost } => {
+                    let reason = if is_lost { ResetReason::Lost } else { ResetReason::Expired };
+                    let reason = if std::mem::take(&mut self.is_new) { ResetReason::New } else { reason };
                     self.listing = Some(BucketListing::default());
+                    emit(FeedEvent::Reset(None, reason, &self.position()));
                     self.owes_ready = true;
                     self.emitted = None;
                     return Ok(false);
@@ -229,9 +241,10 @@ impl BucketFeed {
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<(), ReadError> {
         let next = match &self.listing {
-            Some(listing) if listing.next.is_empty() => self.partitions_after(&listing.after).await?,
+            Some(listing) if listing.next.is_empty() => self.partitions_after(&listing.upto.0).await?,
             Some(_) | None => Vec::new(),
         };
+        let position = self.position();
         let Some(listing) = &mut self.listing else { return Ok(()) };
         listing.next.extend(next);
         let Some(partition) = listing.next.front().cloned() else {
@@ -243,6 +256,11 @@ impl BucketFeed {
         let mut on_change = |change: RangeChange<'_>| match change {
             RangeChange::Item(sort_key, item) if item.sibling_count() > 0 && !item.is_tombstone() => {
                 emit(FeedEvent::Item(&partition, sort_key, item));
+                if let Some(sort_key) = listing.unmarked.add(sort_key, item) {
+                    listing.upto = (partition.key.as_str().to_owned(), Some(sort_key));
+                    let listed_upto = Some(listing.upto.clone());
+                    emit(FeedEvent::Position(&BucketPosition { listed_upto, ..position.clone() }));
+                }
             }
             RangeChange::Item(..) | RangeChange::Marker(_) => {}
         };
@@ -251,7 +269,7 @@ impl BucketFeed {
             listing.reading = Some(changes);
         }
         if is_last? {
-            partition.key.as_str().clone_into(&mut listing.after);
+            listing.upto = (partition.key.as_str().to_owned(), None);
             listing.next.pop_front();
             self.emit_position(emit);
         }
@@ -282,9 +300,17 @@ impl BucketFeed {
         key.as_str().starts_with(&self.prefix).then(|| Partition::new(self.bucket, key))
     }
 
+    fn position(&self) -> BucketPosition {
+        let listed_upto = self.listing.as_ref().map(|listing| listing.upto.clone());
+        BucketPosition {
+            logs: self.watch.positions(),
+            restored_at_ms: self.watch.restored_at_ms(),
+            listed_upto,
+        }
+    }
+
     fn emit_position(&mut self, emit: EmitEvent<'_, BucketPosition>) {
-        let listed_upto = self.listing.as_ref().map(|listing| listing.after.clone());
-        let position = BucketPosition { logs: self.watch.positions(), listed_upto };
+        let position = self.position();
         if self.emitted.as_ref() != Some(&position) {
             emit(FeedEvent::Position(&position));
             self.emitted = Some(position);

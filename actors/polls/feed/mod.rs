@@ -7,24 +7,70 @@ mod bucket;
 mod partitions;
 
 pub use bucket::{BucketFeed, BucketPosition};
-pub use partitions::{PartitionMarkers, PartitionsFeed};
+pub use partitions::{PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
 
-use troupe_base::ids::{Partition, PartitionKey};
+use troupe_base::ids::{Partition, PartitionKey, SortKey};
+use troupe_base::limits::{WATCH_ID_INTERVAL_BYTES, WATCH_ITEM_BYTES_FIXED};
 use troupe_causality::Item;
 use troupe_quorum::ReadError;
+use troupe_quorum::page::weight;
+use troupe_store::range::KeyRange;
 
 /// What a client is told. `P` is the position from which another feed continues.
 #[derive(Debug)]
 pub enum FeedEvent<'a, P> {
-    /// Drop the copy of this partition, or of everything. The position does not cover what is dropped, and must reach the
-    /// client together with the reset.
-    Reset(Option<&'a PartitionKey>, &'a P),
+    /// The present items of this partition, or of everything, follow. The position must reach the client together with the
+    /// reset.
+    Reset(Option<&'a PartitionKey>, ResetReason, &'a P),
+    /// Of the items after one sort key and up to another, only those with the keys `kept` exist. `None` is an open end.
+    Prune {
+        partition: &'a PartitionKey,
+        after: Option<&'a SortKey>,
+        upto: Option<&'a SortKey>,
+        kept: &'a [String],
+    },
     /// The present state of the item with this sort key. It may be a tombstone.
     Item(&'a Partition, &'a str, &'a Item<'a>),
-    /// The copy has every write that was acknowledged before the feed began. It is repeated after a reset.
+    /// The copy has every write that was acknowledged before the feed began. It is repeated after a reset or a pruning.
     Ready,
     /// Covers all events so far.
     Position(&'a P),
+}
+
+/// Why a client gets a listing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ResetReason {
+    /// It had no position.
+    New,
+    /// Its changes are no longer known. What the listing lacks was deleted.
+    Expired,
+    /// The store may have lost writes, so the client may hold the last copy of what the listing lacks.
+    Lost,
+}
+
+/// The bytes of the items since the last position.
+#[derive(Default)]
+struct UnmarkedBytes(usize);
+
+impl UnmarkedBytes {
+    /// Counts an item, and returns its key if a position is to follow it.
+    fn add(&mut self, sort_key: &str, item: &Item<'_>) -> Option<SortKey> {
+        self.0 += WATCH_ITEM_BYTES_FIXED + weight(sort_key, item);
+        if self.0 < WATCH_ID_INTERVAL_BYTES {
+            return None;
+        }
+        self.0 = 0;
+        SortKey::new(sort_key).ok()
+    }
+}
+
+/// The keys after `key`, or all.
+fn keys_after(key: Option<&SortKey>) -> KeyRange {
+    let mut range = KeyRange::all();
+    if let Some(key) = key {
+        range.pass(key.as_str());
+    }
+    range
 }
 
 /// Receives the events of a page.

@@ -1,6 +1,15 @@
 //! The feed of a list of partitions: one range poll for each, which never ends.
+//!
+//! ```text
+//! Unknown ── reset ──▶ Listing ── read ──▶ Following ◀── all keys named ── Pruning
+//!    ▲                                       │  └─── expired, if the client prunes ───▲
+//!    └──────── lost, or expired ─────────────┘
+//! ```
+//!
+//! A read emits positions as it goes. One that was interrupted continues after its last key, and ends with the marker of its
+//! first part. The next read then brings what has changed in that part meanwhile.
 
-use super::{EmitEvent, Feed, FeedEvent};
+use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::poll::ReadSetSubscription;
 use crate::poll::core::Event;
 use crate::range_poll::{RangeChange, RangeChanges, marker_renewal};
@@ -13,25 +22,50 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use troupe_base::clock::{WallMs, monotonic_now};
-use troupe_base::ids::{NodeId, Partition, PartitionHash};
+use troupe_base::ids::{NodeId, Partition, PartitionHash, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, WATCH_MARKER_RENEWAL_S, WATCH_PARTITIONS_AHEAD};
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_causality::SeenMarker;
+use troupe_causality::{Item, SeenMarker};
 use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
 use troupe_shard::{PollError, Watched};
 use troupe_store::range::KeyRange;
 
-/// A seen marker for each partition of which the client has a whole copy.
-pub type PartitionMarkers = Vec<(PartitionHash, SeenMarker)>;
+/// What a client has received of each partition.
+pub type PartitionPositions = Vec<(PartitionHash, PartitionPosition)>;
+
+/// What a client has received of a partition.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PartitionPosition {
+    pub stage: Stage,
+    /// Covers the whole partition. During a listing it has only the time of the reset.
+    pub seen: SeenMarker,
+    /// The marker of a read that has not ended, and the last key that it covers.
+    pub unfinished: Option<(SeenMarker, Option<SortKey>)>,
+}
+
+/// What a client holds of a partition.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Stage {
+    /// Anything, so it needs a reset.
+    #[default]
+    Unknown,
+    /// What it has received since a reset.
+    Listing,
+    /// What its marker covers.
+    Following,
+    /// The same, and perhaps deleted items whose tombstones are gone: after this key, or anywhere.
+    Pruning(Option<SortKey>),
+}
 
 /// The changes of some partitions.
 pub struct PartitionsFeed {
     router: Arc<Router>,
     layout_changes: watch::Receiver<()>,
     partitions: Vec<WatchedPartition>,
-    /// Whether the feed has yet to begin with a reset of everything.
-    owes_reset: bool,
+    /// Whether the client keeps its copy when its marker has expired, and is told which items still exist.
+    prunes: bool,
+    unmarked: UnmarkedBytes,
     owes_ready: bool,
     /// Whether the client gets a position when the feed has caught up, even if no item changed.
     owes_position: bool,
@@ -42,7 +76,9 @@ pub struct PartitionsFeed {
 
 struct WatchedPartition {
     partition: Partition,
-    copy: ClientCopy,
+    position: PartitionPosition,
+    /// Whether this feed has just reset it, so that no restore can lie between.
+    is_reset: bool,
     subscribed: Option<ReadSetSubscription>,
     /// The replicas of its last read.
     readers: Vec<NodeId>,
@@ -58,60 +94,85 @@ impl WatchedPartition {
         &mut self,
         router: &Arc<Router>,
         layout_changes: &watch::Receiver<()>,
+        prunes: bool,
         bytes_max: usize,
     ) -> Result<(), ReadError> {
-        let seen = match &self.copy {
-            ClientCopy::Seen(marker) => marker.clone(),
-            ClientCopy::Unknown | ClientCopy::Empty => SeenMarker::default(),
-        };
         if self.subscribed.is_none() {
             let watched = Watched::Range(self.partition.hash, KeyRange::all());
             self.subscribed = Some(ReadSetSubscription::new(router, layout_changes.clone(), &watched).await?);
         }
+        let PartitionPosition { stage, seen, unfinished } = &self.position;
+        if let Some((marker, _)) = unfinished {
+            self.check(router, if prunes { marker.lasting() } else { marker.clone() }).await?;
+        }
+        let is_reset = std::mem::take(&mut self.is_reset);
+        let seen = match stage {
+            Stage::Following | Stage::Pruning(Some(_)) => seen.clone(),
+            Stage::Listing if is_reset || unfinished.is_some() => SeenMarker::default(),
+            Stage::Unknown | Stage::Listing | Stage::Pruning(None) => seen.lasting(),
+        };
+        let rest = keys_after(unfinished.as_ref().and_then(|(_, upto)| upto.as_ref()));
         let began = router.shards().time().now().hides_upto;
-        let mut changes = RangeChanges::new(router, &self.partition, KeyRange::all(), seen).await?;
+        let mut changes = RangeChanges::new(router, &self.partition, rest, seen).await?;
         changes.read_ahead(bytes_max).await;
+        let is_continued = unfinished.is_some();
         self.reading =
-            Some(Box::new(Reading { changes, began, marker: SeenMarker::default(), has_items: false }));
+            Some(Box::new(Reading { changes, began, is_continued, marker: SeenMarker::default() }));
         Ok(())
     }
-}
 
-/// What the client holds of a partition.
-#[derive(PartialEq, Eq)]
-enum ClientCopy {
-    /// Anything, so it must drop that.
-    Unknown,
-    Empty,
-    Seen(SeenMarker),
+    /// Fails if the replicas refuse `marker`.
+    async fn check(&self, router: &Arc<Router>, marker: SeenMarker) -> Result<(), ReadError> {
+        RangeChanges::new(router, &self.partition, KeyRange::all(), marker).await.map(drop)
+    }
+
+    fn is_pruning(&self) -> bool {
+        matches!(self.position.stage, Stage::Pruning(_))
+    }
+
+    fn reset(&mut self, router: &Router) {
+        let seen = SeenMarker::default().issued_at(router.shards().time().now().hides_upto);
+        self.position = PartitionPosition { stage: Stage::Listing, seen, unfinished: None };
+        self.is_reset = true;
+        self.is_due = true;
+    }
 }
 
 struct Reading {
     changes: RangeChanges,
     began: WallMs,
+    /// Whether an earlier read has emitted the first keys.
+    is_continued: bool,
     marker: SeenMarker,
-    has_items: bool,
 }
 
 impl PartitionsFeed {
-    /// Continues each partition from its marker, and resets those without one. `layout_changes` signals each new layout.
+    /// Continues each partition from its position. `layout_changes` signals each new layout.
     pub fn new(
         router: Arc<Router>,
         layout_changes: watch::Receiver<()>,
-        partitions: impl IntoIterator<Item = (Partition, Option<SeenMarker>)>,
+        partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
+        prunes: bool,
     ) -> PartitionsFeed {
-        let watched = |(partition, marker): (Partition, Option<SeenMarker>)| {
-            let copy = marker.map_or(ClientCopy::Unknown, ClientCopy::Seen);
-            let is_due = copy == ClientCopy::Unknown || !is_on(Mutation::ReadyBeforeTheResumedPartitions);
-            WatchedPartition { partition, copy, subscribed: None, readers: Vec::new(), is_due, reading: None }
+        let watched = |(partition, position): (Partition, PartitionPosition)| WatchedPartition {
+            is_due: position.stage == Stage::Unknown || !is_on(Mutation::ReadyBeforeTheResumedPartitions),
+            partition,
+            position,
+            is_reset: false,
+            subscribed: None,
+            readers: Vec::new(),
+            reading: None,
         };
-        let partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
+        let mut partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
+        // What was interrupted goes first, so that the position does not gather a sort key for each partition.
+        partitions.sort_by_key(|watched| watched.position.unfinished.is_none() && !watched.is_pruning());
         PartitionsFeed {
-            owes_reset: partitions.iter().all(|watched| watched.copy == ClientCopy::Unknown),
             renews_at: next_renewal(&router),
             router,
             layout_changes,
             partitions,
+            prunes,
+            unmarked: UnmarkedBytes::default(),
             owes_ready: true,
             owes_position: true,
         }
@@ -123,71 +184,135 @@ impl PartitionsFeed {
         let due: Vec<_> = due.take(WATCH_PARTITIONS_AHEAD).collect();
         let bytes_max = PAGE_BYTES_MAX / due.len().max(1);
         let unread = due.into_iter().filter(|watched| watched.reading.is_none());
-        let reads = unread.map(|watched| watched.begin(&self.router, &self.layout_changes, bytes_max));
+        let reads =
+            unread.map(|watched| watched.begin(&self.router, &self.layout_changes, self.prunes, bytes_max));
         // A later partition that cannot be read fails in its turn.
         join_all(reads).await.into_iter().next().unwrap_or(Ok(()))
     }
 
-    /// Reads one page of a partition. After an error other than [`ReadError::TooLarge`], its read begins again.
+    /// Reads one page of a partition.
     async fn read(
         &mut self,
         at: usize,
         item_bytes_max: usize,
-        emit: EmitEvent<'_, PartitionMarkers>,
+        emit: EmitEvent<'_, PartitionPositions>,
     ) -> Result<(), ReadError> {
-        let watched = &self.partitions[at];
-        let has_emitted = watched.reading.as_ref().is_some_and(|reading| reading.has_items);
-        if watched.copy == ClientCopy::Unknown && !has_emitted {
-            emit(FeedEvent::Reset(Some(&watched.partition.key), &self.position()));
-            self.partitions[at].copy = ClientCopy::Empty;
-            self.owes_ready = true;
-            self.owes_position = true;
+        if self.partitions[at].position.stage == Stage::Unknown {
+            self.reset(Some(at), ResetReason::New, emit);
         }
         if self.partitions[at].reading.is_none() {
             self.begin().await?;
         }
         let mut reading = self.partitions[at].reading.take().ok_or(ReadError::Unavailable)?;
-        let Reading { changes, began, marker, has_items } = &mut *reading;
-        let WatchedPartition { partition, copy, readers, is_due, .. } = &mut self.partitions[at];
-        let is_listing = !matches!(copy, ClientCopy::Seen(_));
+        let Reading { changes, began, is_continued, marker } = &mut *reading;
+        let is_listing = self.partitions[at].position.stage == Stage::Listing;
         let mut on_change = |change: RangeChange<'_>| match change {
-            RangeChange::Marker(next) => *marker = next.issued_at(*began),
-            RangeChange::Item(_, item) if is_listing && item.is_tombstone() => {}
-            RangeChange::Item(sort_key, item) => {
-                *has_items = true;
-                emit(FeedEvent::Item(partition, sort_key, item));
+            RangeChange::Marker(next) => {
+                *marker = next.issued_at(*began);
+                if let Some((first, _)) = &self.partitions[at].position.unfinished
+                    && !is_on(Mutation::ContinuedReadCoversItsBeginning)
+                {
+                    *marker = first.meet(marker);
+                }
             }
+            RangeChange::Item(_, item) if is_listing && item.is_tombstone() => {}
+            RangeChange::Item(sort_key, item) => self.emit_item(at, marker, sort_key, item, emit),
         };
         let is_last = changes.next_page(item_bytes_max, &mut on_change).await;
-        if is_listing && reading.has_items {
-            // If the listing has to begin again, the items so far may have been deleted meanwhile.
-            *copy = ClientCopy::Unknown;
-        }
+        let watched = &mut self.partitions[at];
         match is_last {
             Ok(true) => {
-                *readers = reading.changes.readers();
-                *copy = ClientCopy::Seen(reading.marker);
-                *is_due = false;
-                if reading.has_items {
+                watched.readers = changes.readers();
+                watched.is_due = *is_continued;
+                watched.position.seen = reading.marker;
+                let has_emitted = watched.position.unfinished.take().is_some() || self.unmarked.0 > 0;
+                self.unmarked = UnmarkedBytes::default();
+                if is_listing {
+                    watched.position.stage = Stage::Following;
+                } else if has_emitted {
                     emit(FeedEvent::Position(&self.position()));
                 }
             }
-            Ok(false) | Err(ReadError::TooLarge(_)) => self.partitions[at].reading = Some(reading),
+            Ok(false) | Err(ReadError::TooLarge(_)) => watched.reading = Some(reading),
             Err(_) => {}
         }
         is_last.map(drop)
     }
 
-    fn position(&self) -> PartitionMarkers {
-        let markers = self.partitions.iter().filter_map(|watched| match &watched.copy {
-            ClientCopy::Seen(marker) => Some((watched.partition.hash, marker.clone())),
-            ClientCopy::Unknown | ClientCopy::Empty => None,
-        });
-        markers.collect()
+    /// Emits an item of the read that will end with `marker`, and the positions that are due.
+    fn emit_item(
+        &mut self,
+        at: usize,
+        marker: &SeenMarker,
+        sort_key: &str,
+        item: &Item<'_>,
+        emit: EmitEvent<'_, PartitionPositions>,
+    ) {
+        // A listing skips tombstones. Only its marker can report the deletion of an item that it has emitted.
+        if let PartitionPosition { stage: Stage::Listing, unfinished: unfinished @ None, .. } =
+            &mut self.partitions[at].position
+        {
+            *unfinished = Some((marker.clone(), None));
+            emit(FeedEvent::Position(&self.position()));
+        }
+        emit(FeedEvent::Item(&self.partitions[at].partition, sort_key, item));
+        if let Some(upto) = self.unmarked.add(sort_key, item) {
+            self.partitions[at].position.unfinished = Some((marker.clone(), Some(upto)));
+            emit(FeedEvent::Position(&self.position()));
+        }
+    }
+
+    /// Names the items of the partition's next page.
+    async fn prune(
+        &mut self,
+        at: usize,
+        after: Option<SortKey>,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, PartitionPositions>,
+    ) -> Result<(), ReadError> {
+        let watched = &mut self.partitions[at];
+        let rest = keys_after(after.as_ref());
+        let mut items =
+            RangeChanges::new(&self.router, &watched.partition, rest, SeenMarker::default()).await?;
+        let mut kept = Vec::new();
+        let mut upto = None;
+        while upto.is_none() {
+            let mut on_change = |change: RangeChange<'_>| {
+                if let RangeChange::Item(sort_key, item) = change {
+                    kept.extend((!item.is_tombstone()).then(|| sort_key.to_owned()));
+                    upto = SortKey::new(sort_key).ok();
+                }
+            };
+            if items.next_page(item_bytes_max, &mut on_change).await? {
+                upto = None;
+                break;
+            }
+        }
+        // What a restore has removed was not deleted.
+        watched.check(&self.router, watched.position.seen.lasting()).await?;
+        let partition = &watched.partition.key;
+        emit(FeedEvent::Prune { partition, after: after.as_ref(), upto: upto.as_ref(), kept: &kept });
+        watched.position.stage = if upto.is_some() { Stage::Pruning(upto) } else { Stage::Following };
+        emit(FeedEvent::Position(&self.position()));
+        Ok(())
+    }
+
+    /// Resets one partition, or all.
+    fn reset(&mut self, at: Option<usize>, reason: ResetReason, emit: EmitEvent<'_, PartitionPositions>) {
+        let range = at.map_or(0..self.partitions.len(), |at| at..at + 1);
+        self.partitions[range].iter_mut().for_each(|watched| watched.reset(&self.router));
+        emit(FeedEvent::Reset(at.map(|at| &self.partitions[at].partition.key), reason, &self.position()));
+        self.owes_ready = true;
+        self.owes_position = true;
+    }
+
+    fn position(&self) -> PartitionPositions {
+        let known = self.partitions.iter().filter(|watched| watched.position.stage != Stage::Unknown);
+        known.map(|watched| (watched.partition.hash, watched.position.clone())).collect()
     }
 
     fn first_due(&self) -> Option<usize> {
-        self.partitions.iter().position(|watched| watched.is_due)
+        self.partitions.iter().position(|watched| watched.is_due || watched.is_pruning())
     }
 
     /// Waits until a partition is due. All signalled ones become due together, so a busy one cannot starve the others.
@@ -213,23 +338,39 @@ impl PartitionsFeed {
 }
 
 impl Feed for PartitionsFeed {
-    type Position = PartitionMarkers;
+    type Position = PartitionPositions;
 
     async fn next_page(
         &mut self,
         item_bytes_max: usize,
-        emit: EmitEvent<'_, PartitionMarkers>,
+        emit: EmitEvent<'_, PartitionPositions>,
     ) -> Result<bool, ReadError> {
-        if std::mem::take(&mut self.owes_reset) {
-            emit(FeedEvent::Reset(None, &Vec::new()));
-            self.partitions.iter_mut().for_each(|watched| watched.copy = ClientCopy::Empty);
+        if self.partitions.iter().all(|watched| watched.position.stage == Stage::Unknown) {
+            self.reset(None, ResetReason::New, emit);
         }
         if let Some(at) = self.first_due() {
-            match self.read(at, item_bytes_max, emit).await {
-                Err(ReadError::Poll(PollError::MarkerExpired)) => {
-                    self.partitions[at].copy = ClientCopy::Unknown;
+            let done = match self.partitions[at].position.stage.clone() {
+                Stage::Pruning(_) if !self.partitions[at].is_due && !self.prunes => {
+                    Err(PollError::MarkerExpired.into())
                 }
-                read => read?,
+                Stage::Pruning(after) if !self.partitions[at].is_due => {
+                    self.prune(at, after, item_bytes_max, emit).await
+                }
+                Stage::Unknown | Stage::Listing | Stage::Following | Stage::Pruning(_) => {
+                    self.read(at, item_bytes_max, emit).await
+                }
+            };
+            match done {
+                Err(ReadError::Poll(PollError::MarkerLost)) => self.reset(Some(at), ResetReason::Lost, emit),
+                Err(ReadError::Poll(PollError::MarkerExpired)) if self.prunes => {
+                    self.partitions[at].position.stage = Stage::Pruning(None);
+                    self.owes_ready = true;
+                    self.owes_position = true;
+                }
+                Err(ReadError::Poll(PollError::MarkerExpired)) => {
+                    self.reset(Some(at), ResetReason::Expired, emit)
+                }
+                done => done?,
             }
         }
         if self.first_due().is_some() {

@@ -6,7 +6,7 @@ pub mod marker;
 mod tests;
 
 use self::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums, ReplicaRepair};
-use self::marker::{ReplicaChanges, RowsSince};
+use self::marker::{ReplicaChanges, Report, RowsSince, is_lost, judge};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::borrow::Cow;
@@ -275,19 +275,25 @@ async fn start(
     while !pending.is_empty() && (!is_late || replicas.len() + usize::from(has_own()) < wanted) {
         tokio::select! {
             biased;
-            answer = pending.next() => replicas.extend(answer.flatten().transpose()?),
+            answer = pending.next() => replicas.extend(answer.flatten()),
             () = &mut hedge_delay, if !is_late => is_late = true,
         }
     }
     // This node's replica reports last, so that it has the writes that the others have reported.
     if has_own() {
-        let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await?;
-        replicas.insert(0, ReplicaChanges::of(own, changes));
+        let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await;
+        replicas.insert(0, (own, changes.map(|changes| ReplicaChanges::of(own, changes))));
+    }
+    // A slow replica may yet show that a restore has lost nothing.
+    while replicas.iter().any(is_lost)
+        && let Some(answer) = pending.next().await
+    {
+        replicas.extend(answer);
     }
     if replicas.len() < needed {
         return Err(ReadError::Unavailable);
     }
-    Ok(Box::new(ChangesRead::new(range, seen, replicas, quorums)))
+    Ok(Box::new(ChangesRead::new(range, seen, judge(replicas, &quorums.read)?, quorums)))
 }
 
 /// An item that has changed at this node's replica since `seen`, and its state hash.
@@ -312,7 +318,7 @@ fn remote_changes(
     range: &KeyRange,
     seen: &SeenMarker,
     awaited: Option<AwaitedState<'_>>,
-) -> impl Future<Output = Option<Result<ReplicaChanges, PollError>>> + use<> {
+) -> impl Future<Output = Option<Report>> + use<> {
     let partition = partition.hash.0;
     let marker = seen.seen.clone();
     let answer =
@@ -324,10 +330,11 @@ fn remote_changes(
             WireSince::Everything => RowsSince::Everything,
             WireSince::Recent(keys) => RowsSince::Recent(keys.into_iter().map(Into::into).collect()),
             WireSince::Unseen => RowsSince::Unseen,
-            WireSince::Expired => return Some(Err(PollError::MarkerExpired)),
+            WireSince::Expired => return Some((node, Err(PollError::MarkerExpired))),
+            WireSince::Lost => return Some((node, Err(PollError::MarkerLost))),
         };
         let changes = ReplicaChanges { reach: answer.reach, ..ReplicaChanges::unreported(node, since) };
-        Some(Ok(changes.with_hashes(answer.hashes.into_iter().map(|hash| hash.0))))
+        Some((node, Ok(changes.with_hashes(answer.hashes.into_iter().map(|hash| hash.0)))))
     }
 }
 

@@ -281,3 +281,21 @@ fn after_the_first_page_only_a_replica_that_the_marker_does_not_cover_may_be_los
     read.next_page();
     assert_eq!(read.step(Event::Listed(vec![None])), [Effect::Read(NODES[..2].to_vec(), vec![key()])]);
 }
+
+#[test]
+fn a_history_is_lost_unless_intact_replicas_meet_every_write_quorum_and_lost_outranks_expired() {
+    use super::marker::judge;
+    use troupe_shard::PollError::{self, MarkerExpired, MarkerLost};
+    let nodes = [1, 2, 3].map(|number| NodeId([number; 32]));
+    let set = ReplicaSet { nodes: nodes.into(), read_quorum: 2, write_quorum: 2, repair_quorum: 2 };
+    let judged = |refusals: &[Option<PollError>]| {
+        let report = |(node, refusal): (NodeId, &Option<PollError>)| {
+            (node, refusal.clone().map_or(Ok(ReplicaChanges::unreported(node, RowsSince::Unseen)), Err))
+        };
+        judge(nodes.into_iter().zip(refusals).map(report).collect(), &set).map(|all| all[0].since.clone())
+    };
+    assert_eq!(judged(&[Some(MarkerLost), None, None]), Ok(RowsSince::Everything));
+    assert_eq!(judged(&[Some(MarkerLost), None]), Err(MarkerLost), "the third may be restored too");
+    assert_eq!(judged(&[Some(MarkerExpired), Some(MarkerLost), Some(MarkerLost)]), Err(MarkerLost));
+    assert_eq!(judged(&[Some(MarkerLost), Some(MarkerExpired), None]), Err(MarkerExpired));
+}

@@ -177,6 +177,8 @@ pub enum WireSince<'a> {
     Unseen,
     /// A tombstone that the client has not seen was collected.
     Expired,
+    /// A restore may have undone what the client has seen.
+    Lost,
 }
 
 /// A shard clock.

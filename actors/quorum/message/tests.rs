@@ -150,6 +150,7 @@ fn the_bytes_of_answers_never_change() {
     assert_eq!(hex::encode(recent.encode()), "010101020101016b010500000000000000");
     assert_eq!(hex::encode(changes(WireSince::Unseen).encode()), "010101020200");
     assert_eq!(hex::encode(changes(WireSince::Expired).encode()), "010101020300");
+    assert_eq!(hex::encode(changes(WireSince::Lost).encode()), "010101020400");
     assert_eq!(hex::encode(ChangedKeysAnswer { upto: Some("k"), keys: vec!["a"] }.encode()), "01016b010161");
 }
 

@@ -166,7 +166,7 @@ fn a_restart_within_an_epoch_keeps_the_position_of_a_marker() {
 }
 
 #[test]
-fn a_new_epoch_accepts_the_markers_of_the_previous_one() {
+fn a_new_epoch_accepts_the_markers_of_all_earlier_ones() {
     let mut replica = Replica::new();
     replica.write("a");
     let marker = replica.marker();
@@ -176,7 +176,7 @@ fn a_new_epoch_accepts_the_markers_of_the_previous_one() {
     replica.write("c");
     assert_eq!(replica.read(&marker), (vec!["b".to_owned(), "c".to_owned()], false, replica.marker()));
     replica.restart(3);
-    assert!(replica.read(&marker).1, "where the epoch before the last one was cut off is not known");
+    assert_eq!(replica.keys(&marker), ["b", "c"]);
 }
 
 #[test]
@@ -195,9 +195,11 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
     image.merge("b", &theirs(1));
     assert!(image.rows["b"].changed.0 <= marker.seen[0].1, "the position was another row's before");
     assert_eq!(image.keys(&marker), ["b"]);
-    // The next epoch no longer knows where the image ended.
     image.restart(3);
-    assert_eq!(image.keys(&marker), ["a", "b"]);
+    assert_eq!(image.keys(&marker), ["b"]);
+    let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
+    let changes = image.core.changes(NOW, partition, &KeyRange::all(), &marker.issued_at(NOW).lasting());
+    assert_eq!(changes, Err(crate::PollError::MarkerLost), "also after a further restart");
 }
 
 /// Whether a replica that starts from an image refuses a marker which is `ahead_ms` ahead of that image.
@@ -207,13 +209,13 @@ fn is_refused_after_a_restore(ahead_ms: u64, restored_at_ms: u64, mutation: Opti
     let image = replica.meta.clone();
     let seen = replica.marker().positions().map(|(writer, time)| (writer, time + ahead_ms)).collect();
     let marker = SeenMarker { seen }.issued_at(NOW);
-    let limits = ShardLimits { restored_at_ms, ..ShardLimits::default() };
-    let restored = ShardCore::open(index(), NODE, image, Epoch(2), limits, FENCE, [8; 32]);
+    let restored = open(image, 2);
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
     turn_on(mutation);
     let changes = restored.changes(NOW, partition, &KeyRange::all(), &marker);
+    let is_before = restored.is_before_restore(&marker, restored_at_ms);
     turn_on(None);
-    changes == Err(crate::PollError::MarkerExpired)
+    is_before || changes == Err(crate::PollError::MarkerLost)
 }
 
 #[test]
@@ -228,6 +230,12 @@ fn a_marker_within_the_watermark_is_refused_after_a_restore_and_not_after_a_cras
     assert!(!is_refused_after_a_restore(1, 0, None));
     assert!(is_refused_after_a_restore(1, NOW.0 + 1, None));
     assert!(!is_refused_after_a_restore(1, NOW.0 + 1, Some(Mutation::MarkerFromBeforeRestoreAccepted)));
+}
+
+#[test]
+fn a_marker_of_the_present_writer_id_is_not_from_before_the_restore_whatever_its_date() {
+    let replica = Replica::new();
+    assert!(!replica.core.is_before_restore(&replica.marker().issued_at(NOW), NOW.0 + 1));
 }
 
 #[test]

@@ -99,11 +99,10 @@ fn a_marker_of_a_writer_that_the_shard_does_not_know_has_seen_nothing() {
 }
 
 #[test]
-fn a_marker_of_a_writer_before_the_previous_one_has_seen_nothing() {
-    let shard = reopened(meta(&[9, 5, 7], 90), 2);
-    assert_eq!(since(&shard, 7, 40), Since::Unseen);
-    assert_eq!(since(&shard, 5, 40), Since::Everything);
-    assert_eq!(since(&reopened(meta(&[9, 5, 7], 90), 1), 5, 40), Since::Everything);
+fn a_marker_of_any_earlier_writer_keeps_its_position() {
+    for epoch in [1, 2] {
+        assert_eq!(since(&reopened(meta(&[9, 5, 7], 90), epoch), 5, 40), Since::Unseen);
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! shard u16 BE  →  postcard: epoch varint, writer ids [varint], watermark varint, clock [(writer id varint, time varint)],
-//!                           state u8, collected_upto varint
+//!                           state u8, collected_upto varint, ends [varint]
 //!                  ‖ CRC32C of key and all before, u32 BE
 //! ff ‖ shard u16 BE  →  the shard's encoded register ‖ CRC32C of the shard's number and the register, u32 BE
 //! ```
@@ -42,12 +42,20 @@ pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
 
 /// The fields of [`ShardMeta`] in their stored order.
 #[derive(Serialize, Deserialize)]
-struct ShardRow(Epoch, Vec<WriterId>, u64, Vec<(WriterId, u64)>, ShardState, Position);
+struct ShardRow(Epoch, Vec<WriterId>, u64, Vec<(WriterId, u64)>, ShardState, Position, Vec<u64>);
 
 /// The row's content.
 pub(crate) fn encode(shard: ShardIndex, meta: &ShardMeta) -> Vec<u8> {
-    let ShardMeta { epoch, writers, watermark, clock, state, collected_upto } = meta;
-    let row = ShardRow(*epoch, writers.clone(), *watermark, clock.pairs().to_vec(), *state, *collected_upto);
+    let ShardMeta { epoch, writers, ends, watermark, clock, state, collected_upto } = meta;
+    let row = ShardRow(
+        *epoch,
+        writers.clone(),
+        *watermark,
+        clock.pairs().to_vec(),
+        *state,
+        *collected_upto,
+        ends.clone(),
+    );
     let mut bytes = postcard::to_allocvec(&row)
         .expect("a vector takes every byte, and a shard's row is numbers and lists of numbers");
     bytes.extend(checksum(shard, &bytes).to_be_bytes());
@@ -64,10 +72,10 @@ pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     if u32::from_be_bytes(*sum) != checksum(shard, body) {
         return None;
     }
-    let (ShardRow(epoch, writers, watermark, clock, state, collected_upto), rest) =
+    let (ShardRow(epoch, writers, watermark, clock, state, collected_upto, ends), rest) =
         postcard::take_from_bytes(body).ok()?;
     let clock = Context::from_ascending(clock).filter(|_| rest.is_empty())?;
-    Some(ShardMeta { epoch, writers, watermark, clock, state, collected_upto })
+    Some(ShardMeta { epoch, writers, ends, watermark, clock, state, collected_upto })
 }
 
 /// Appends the content of a register's row.
@@ -94,10 +102,18 @@ mod tests {
         let writers = vec![WriterId(300), WriterId(1)];
         let state = ShardState::Receiving;
         let collected_upto = Position(300);
-        let meta = ShardMeta { epoch: Epoch(5), writers, watermark: 128, clock, state, collected_upto };
+        let meta = ShardMeta {
+            epoch: Epoch(5),
+            writers,
+            ends: vec![7],
+            watermark: 128,
+            clock,
+            state,
+            collected_upto,
+        };
         let shard = ShardIndex::new(0x0102).unwrap();
         let row = encode(shard, &meta);
-        assert_eq!(hex::encode(&row), "0502ac02018001020102ac02ffffffffffffffffff0101ac02283d2671");
+        assert_eq!(hex::encode(&row), "0502ac02018001020102ac02ffffffffffffffffff0101ac0201079cee86b5");
         for at in 0..row.len() {
             let mut damaged = row.clone();
             damaged[at] ^= 1;
@@ -132,7 +148,7 @@ mod tests {
         #[test]
         fn a_row_is_read_as_it_was_written(
             epoch: u64, writers: Vec<u64>, watermark: u64, clock: std::collections::BTreeMap<u64, u64>, state in 0..5u8,
-            collected_upto: u64,
+            collected_upto: u64, ends: Vec<u64>,
         ) {
             let writers = writers.into_iter().map(WriterId).collect();
             let clock = clock.into_iter().map(|(writer, time)| (WriterId(writer), time)).collect();
@@ -146,7 +162,7 @@ mod tests {
             ];
             let state = states[usize::from(state)];
             let collected_upto = Position(collected_upto);
-            let meta = ShardMeta { epoch: Epoch(epoch), writers, watermark, clock, state, collected_upto };
+            let meta = ShardMeta { epoch: Epoch(epoch), writers, ends, watermark, clock, state, collected_upto };
             let shard = ShardIndex::new(7).unwrap();
             prop_assert_eq!(decode(shard, &encode(shard, &meta)), Some(meta));
         }

@@ -430,6 +430,7 @@ impl ApiError {
 fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
     match error {
         ReadError::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
+        ReadError::Poll(PollError::MarkerLost) => (StatusCode::BAD_REQUEST, "SeenMarkerLost"),
         ReadError::Unavailable
         | ReadError::TooLarge(_)
         | ReadError::Poll(PollError::TooMany | PollError::Stopping) => {

@@ -160,7 +160,12 @@ fn a_watch_in_a_body_lists_the_longest_keys_and_resumes() {
     assert!(resumed.events.iter().all(|event| !event.starts_with("reset")));
     assert!(resumed.copy.contains_key(&(keys[63].clone(), "new".to_owned())));
     assert_eq!(caught_up(json!({ "prefix": "o" })).copy.len(), 1);
-    for wrong in [json!({ "partitions": [] }), json!({ "partitions": ["a"], "prefix": "a" }), json!([])] {
+    for wrong in [
+        json!({ "partitions": [] }),
+        json!({ "partitions": ["a"], "prefix": "a" }),
+        json!([]),
+        json!({ "prune": true }),
+    ] {
         check_error(&client.call(request(&wrong)), 400, "InvalidRequest");
     }
 }

@@ -36,7 +36,7 @@ impl OfRange {
             304 => return Some(false),
             200 => {}
             // The marker is too old: start over.
-            400 if answer.json()["code"] == "SeenMarkerExpired" => {
+            400 if matches!(answer.json()["code"].as_str(), Some("SeenMarkerExpired" | "SeenMarkerLost")) => {
                 self.marker = Value::Null;
                 return Some(true);
             }

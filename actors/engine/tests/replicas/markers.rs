@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::clock::wall_now;
 use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, SeenMarker, Value};
-use troupe_polls::feed::{Feed, FeedEvent, PartitionMarkers};
+use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions};
 use troupe_polls::range_poll::{PollVerdict, RangeChange, renewal_of};
 use troupe_quorum::ReadError;
 use troupe_shard::{PollError, ShardLimits};
@@ -108,14 +108,14 @@ fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
 fn a_watch_that_stayed_connected_resumes_without_a_reset() {
     let resets = |mutation| {
         beside_a_collection(mutation, async |cluster, end| {
-            let mut markers = PartitionMarkers::new();
+            let mut markers = PartitionPositions::new();
             let mut resets = 0;
             for node in [3, 0] {
-                let mut feed = list_feed(&cluster.nodes[node].replicas, &["pk"], &markers);
-                let mut emit = |event: FeedEvent<'_, PartitionMarkers>| match event {
+                let mut feed = list_feed(&cluster.nodes[node].replicas, &["pk"], &markers, false);
+                let mut emit = |event: FeedEvent<'_, PartitionPositions>| match event {
                     FeedEvent::Reset(..) => resets += 1,
                     FeedEvent::Position(reached) => markers.clone_from(reached),
-                    FeedEvent::Item(..) | FeedEvent::Ready => {}
+                    FeedEvent::Item(..) | FeedEvent::Prune { .. } | FeedEvent::Ready => {}
                 };
                 while !feed.next_page(usize::MAX, &mut emit).await.expect("all nodes are up")
                     || timeout_at(end, feed.changed()).await.is_ok()

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use troupe_polls::feed::{Feed, FeedEvent, PartitionMarkers, PartitionsFeed};
+use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions, PartitionsFeed};
 use troupe_replication::Replicas;
 use troupe_test_engines::{BUCKET, partition, texts};
 
@@ -46,12 +46,13 @@ enum Received<P> {
 impl<P: Clone> Received<P> {
     fn of(event: &FeedEvent<'_, P>) -> Received<P> {
         match *event {
-            FeedEvent::Reset(key, position) => {
+            FeedEvent::Reset(key, _, position) => {
                 Received::Reset(key.map(|key| key.as_str().to_owned()), position.clone())
             }
             FeedEvent::Item(partition, sort_key, item) => {
                 Received::Item((partition.key.as_str().to_owned(), sort_key.to_owned()), texts(item))
             }
+            FeedEvent::Prune { .. } => panic!("this follower does not prune"),
             FeedEvent::Ready => Received::Ready,
             FeedEvent::Position(position) => Received::Position(position.clone()),
         }
@@ -78,12 +79,17 @@ impl Follower {
 }
 
 /// The feed of a list, as the gateway opens it.
-pub(crate) fn list_feed(replicas: &Replicas, keys: &[&str], markers: &PartitionMarkers) -> PartitionsFeed {
+pub(crate) fn list_feed(
+    replicas: &Replicas,
+    keys: &[&str],
+    markers: &PartitionPositions,
+    prunes: bool,
+) -> PartitionsFeed {
     let with_marker = |key: &&str| {
         let marker = markers.iter().find(|(hash, _)| *hash == partition(key).hash);
-        (partition(key), marker.map(|(_, marker)| marker.clone()))
+        (partition(key), marker.map(|(_, marker)| marker.clone()).unwrap_or_default())
     };
-    replicas.partitions_feed(watch::channel(()).1, keys.iter().map(with_marker))
+    replicas.partitions_feed(watch::channel(()).1, keys.iter().map(with_marker), prunes)
 }
 
 impl Run {
@@ -97,7 +103,7 @@ impl Run {
                 self.keep_connecting(follower, is_restless, open).await;
             }
             Scope::List => {
-                let open = |replicas, markers| list_feed(&replicas, &super::WATCHED, &markers);
+                let open = |replicas, markers| list_feed(&replicas, &super::WATCHED, &markers, false);
                 self.keep_connecting(follower, is_restless, open).await;
             }
         }

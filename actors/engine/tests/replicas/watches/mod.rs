@@ -4,6 +4,7 @@
 mod faults;
 pub(crate) mod follower;
 mod oracle;
+mod returning;
 
 use crate::queues::simulate;
 use crate::seeded::seeds;
@@ -303,7 +304,7 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
             let mut emit = |event: FeedEvent<'_, BucketPosition>| match event {
                 FeedEvent::Reset(..) => resets += 1,
                 FeedEvent::Item(_, sort_key, _) => _ = keys.insert(sort_key.to_owned()),
-                FeedEvent::Ready | FeedEvent::Position(_) => {}
+                FeedEvent::Prune { .. } | FeedEvent::Ready | FeedEvent::Position(_) => {}
             };
             let follow = async {
                 loop {

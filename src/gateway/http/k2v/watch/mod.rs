@@ -5,7 +5,7 @@
 
 mod stream;
 
-use super::request::parse;
+use super::request::{null_is_false, parse};
 use super::service::{Admitted, Outcome, Service};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
@@ -22,11 +22,13 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
-use stream::{NO_POSITION, Render, Rendered, push_id, push_item_event, push_ready, push_reset};
-use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey, WriterId};
+use stream::{Render, Rendered, push_event, push_id};
+use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
-use troupe_causality::{Item, SeenMarker, TokenKey};
-use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent, PartitionMarkers, PartitionsFeed};
+use troupe_causality::{SeenMarker, TokenKey};
+use troupe_polls::feed::{
+    BucketFeed, BucketPosition, FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed, Stage,
+};
 use troupe_shard::{LogId, LogPosition};
 
 /// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource` reconnects after a
@@ -54,7 +56,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let bytes: usize =
         partitions.iter().map(|partition| WATCHED_PARTITION_BYTES + partition.key.as_str().len()).sum();
     let share = request.grant.weigh(bytes / UNCOUNTED_BYTES_MAX)?;
-    let source = PartitionEvents::resume(service, request, partitions, last_id);
+    let source = PartitionEvents::resume(service, request, partitions, last_id, query.prune);
     Ok(Outcome::Now(share.into_iter().fold(stream::respond(service, request, source), hold)))
 }
 
@@ -68,6 +70,9 @@ pub struct WatchQuery {
     prefix: Option<String>,
     /// The id of the last event that was received, to resume from.
     pub last_event_id: Option<String>,
+    /// With `partitions`: an id that has expired is answered with the changed items and `prune` events, not with a `reset`.
+    #[serde(default, deserialize_with = "null_is_false")]
+    prune: bool,
 }
 
 impl WatchQuery {
@@ -83,12 +88,15 @@ impl WatchQuery {
             partitions: partitions.map_err(|_| ApiError::WatchedPartitions)?,
             prefix: query.prefix.as_deref().map(str::to_owned),
             last_event_id: query.last_event_id.as_deref().map(str::to_owned),
+            prune: false,
         })
     }
 
     /// The distinct keys of `partitions`; `None` without it.
     pub fn keys(&self) -> Result<Option<BTreeSet<PartitionKey>>, ApiError> {
-        let Some(keys) = &self.partitions else { return Ok(None) };
+        let Some(keys) = &self.partitions else {
+            return if self.prune { Err(ApiError::WatchedPartitions) } else { Ok(None) };
+        };
         if keys.is_empty() || self.prefix.is_some() {
             return Err(ApiError::WatchedPartitions);
         }
@@ -102,10 +110,12 @@ impl WatchQuery {
 // Renders the feed of a list of partitions.
 //
 // ```text
-// id = seen marker ("." seen marker)*      one for each partition of which the client has a whole copy
+// id       = position ("." position)*                  one for each partition
+// position = seen marker ["~" stage "~" key ["~" seen marker "~" key]]       the marker alone while following
+// stage    = "l" | "f" | "p"                           listing, following, pruning after the key
 // ```
 //
-// A marker is sealed for its partition, so the id needs no keys, and stays usable if the list changes.
+// A marker is sealed for its partition, so the id needs no partition keys, and stays usable if the list changes.
 
 struct PartitionEvents {
     tokens: TokenKey,
@@ -117,42 +127,74 @@ impl PartitionEvents {
         request: &Admitted<'_>,
         partitions: Vec<Partition>,
         last_id: &str,
+        prunes: bool,
     ) -> Rendered<PartitionEvents> {
-        let tokens = request.control.token_key.clone();
-        let with_marker = |partition: Partition| {
-            let mut markers = last_id.split('.').take(WATCH_PARTITIONS_MAX);
-            let marker = markers.find_map(|marker| tokens.open_marker(partition.hash, marker).ok());
-            (partition, marker)
-        };
-        let partitions = partitions.into_iter().map(with_marker);
-        let feed = service.replicas.partitions_feed(service.control.layout_changes(), partitions);
-        Rendered { feed, events: PartitionEvents { tokens } }
+        let events = PartitionEvents { tokens: request.control.token_key.clone() };
+        let partitions = partitions.into_iter().map(|partition| {
+            let mut texts = last_id.split('.').take(WATCH_PARTITIONS_MAX);
+            let position = texts.find_map(|text| events.open(partition.hash, text));
+            (partition, position.unwrap_or_default())
+        });
+        let feed = service.replicas.partitions_feed(service.control.layout_changes(), partitions, prunes);
+        Rendered { feed, events, has_id: !last_id.is_empty() }
     }
 
-    fn id(&self, markers: &PartitionMarkers) -> String {
-        if markers.is_empty() {
-            return NO_POSITION.to_owned();
+    fn open(&self, partition: PartitionHash, text: &str) -> Option<PartitionPosition> {
+        let marker = |text| self.tokens.open_marker(partition, text).ok();
+        let mut fields = text.split('~');
+        let seen = marker(fields.next()?)?;
+        let stage = match fields.next().zip(fields.next()) {
+            None | Some(("f", _)) => Stage::Following,
+            Some(("l", _)) => Stage::Listing,
+            Some(("p", after)) => Stage::Pruning(decode_sort_key(after)),
+            Some(_) => return None,
+        };
+        let unfinished = match fields.next().zip(fields.next()) {
+            Some((first, upto)) => Some((marker(first)?, decode_sort_key(upto))),
+            None => None,
+        };
+        Some(PartitionPosition { stage, seen, unfinished })
+    }
+
+    fn seal(&self, partition: PartitionHash, position: &PartitionPosition) -> String {
+        let marker = |marker| self.tokens.seal_marker(partition, marker);
+        let mut fields = vec![marker(&position.seen)];
+        match &position.stage {
+            Stage::Following if position.unfinished.is_none() => {}
+            Stage::Following => fields.push("f~".to_owned()),
+            Stage::Unknown | Stage::Listing => fields.push("l~".to_owned()),
+            Stage::Pruning(after) => fields.extend(["p".to_owned(), encode_sort_key(after.as_ref())]),
         }
-        let sealed = markers.iter().map(|(partition, marker)| self.tokens.seal_marker(*partition, marker));
-        sealed.collect::<Vec<_>>().join(".")
+        if let Some((first, upto)) = &position.unfinished {
+            fields.extend([marker(first), encode_sort_key(upto.as_ref())]);
+        }
+        fields.join("~")
     }
 }
 
 impl Render for PartitionEvents {
     type Feed = PartitionsFeed;
 
-    fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, PartitionMarkers>) {
-        match event {
-            FeedEvent::Reset(key, markers) => {
-                push_reset(out, key.map(PartitionKey::as_str), &self.id(markers));
-            }
-            FeedEvent::Item(partition, sort_key, item) => {
-                push_item_event(out, partition, sort_key, item, &self.tokens);
-            }
-            FeedEvent::Ready => push_ready(out),
-            FeedEvent::Position(markers) => push_id(out, &self.id(markers)),
+    fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, PartitionPositions>) {
+        push_event(out, &event, &self.tokens);
+        if let FeedEvent::Reset(.., positions) | FeedEvent::Position(positions) = event {
+            let sealed = positions.iter().map(|(partition, position)| self.seal(*partition, position));
+            push_id(out, &sealed.collect::<Vec<_>>().join("."));
         }
     }
+}
+
+/// In base64url without padding. No sort key is empty, so that stands for none.
+fn encode_sort_key(key: Option<&SortKey>) -> String {
+    URL_SAFE_NO_PAD.encode(key.map_or("", SortKey::as_str))
+}
+
+fn decode_sort_key(text: &str) -> Option<SortKey> {
+    SortKey::new(&decode_key(text)?).ok()
+}
+
+fn decode_key(text: &str) -> Option<String> {
+    String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok()
 }
 
 // Renders the feed of a whole bucket.
@@ -189,18 +231,7 @@ impl BucketEvents {
                 hasher: RandomState::new(),
                 sent: Vec::new(),
             },
-        }
-    }
-
-    /// Writes an item, unless it was just sent in the same state: every replica logs a write, at its own time.
-    fn push_item(&mut self, out: &mut Vec<u8>, partition: &Partition, sort_key: &str, item: &Item<'_>) {
-        let start = out.len();
-        push_item_event(out, partition, sort_key, item, &self.ids.tokens);
-        self.sent.resize(WATCH_SENT_ITEMS, 0);
-        let slot = self.hasher.hash_one((partition.hash, sort_key)) as usize % WATCH_SENT_ITEMS;
-        let event = self.hasher.hash_one(&out[start..]);
-        if std::mem::replace(&mut self.sent[slot], event) == event {
-            out.truncate(start);
+            has_id: !last_id.is_empty(),
         }
     }
 }
@@ -209,15 +240,23 @@ impl Render for BucketEvents {
     type Feed = BucketFeed;
 
     fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, BucketPosition>) {
-        self.owes_id |= !matches!(event, FeedEvent::Position(_));
+        let start = out.len();
+        push_event(out, &event, &self.ids.tokens);
+        self.owes_id |= out.len() > start;
         match event {
-            FeedEvent::Reset(..) => {
-                push_reset(out, None, NO_POSITION);
-                self.sent.clear();
-                self.position = None;
+            // An item is not sent again in the same state: every replica logs a write, at its own time.
+            FeedEvent::Item(partition, sort_key, _) => {
+                self.sent.resize(WATCH_SENT_ITEMS, 0);
+                let slot = self.hasher.hash_one((partition.hash, sort_key)) as usize % WATCH_SENT_ITEMS;
+                let event = self.hasher.hash_one(&out[start..]);
+                if std::mem::replace(&mut self.sent[slot], event) == event {
+                    out.truncate(start);
+                }
             }
-            FeedEvent::Item(partition, sort_key, item) => self.push_item(out, partition, sort_key, item),
-            FeedEvent::Ready => push_ready(out),
+            FeedEvent::Reset(.., position) => {
+                self.sent.clear();
+                self.push(out, FeedEvent::Position(position));
+            }
             FeedEvent::Position(position) => {
                 let logs =
                     |position: &BucketPosition| position.logs.iter().map(|at| at.log).collect::<Vec<_>>();
@@ -226,6 +265,7 @@ impl Render for BucketEvents {
                     self.renew_id(out);
                 }
             }
+            FeedEvent::Prune { .. } | FeedEvent::Ready => {}
         }
     }
 
@@ -239,8 +279,8 @@ impl Render for BucketEvents {
 // The event ids of a bucket's stream.
 //
 // ```text
-// id   = part ("." part)* ["~" partition key]      the key in base64url without padding
-// part = (0, nonce) (log, offset)*                 sealed as a seen marker
+// id   = part ("." part)* ["~" partition key "~" sort key]
+// part = (latest restore, nonce) (log, offset)*      sealed as a seen marker
 // ```
 //
 // An id has one log for each node, whatever the size of the bucket. Offsets count the writes of all users, so they are
@@ -264,33 +304,33 @@ impl BucketEventIds {
 
     /// Reads the id that a client sends back; `None` unless it was issued for this prefix.
     pub fn open(&self, id: &str) -> Option<BucketPosition> {
-        let (parts, listed_upto) = match id.split_once('~') {
-            Some((parts, key)) => {
-                let key =
-                    URL_SAFE_NO_PAD.decode(key).ok().filter(|key| key.len() <= PARTITION_KEY_BYTES_MAX)?;
-                (parts, Some(String::from_utf8(key).ok()?))
-            }
-            None => (id, None),
-        };
-        let mut logs = Vec::new();
-        for part in parts.split('.').take(WATCH_LOGS_MAX.div_ceil(WATCH_LOGS_PER_SEAL)) {
-            let pairs = self.tokens.open_marker(self.scope, part).ok()?.seen.into_iter().skip(1);
-            logs.extend(pairs.map(|(log, offset)| LogPosition { log: LogId(log.0), offset }));
+        let mut fields = id.split('~');
+        let mut position = BucketPosition::default();
+        for part in fields.next()?.split('.').take(WATCH_LOGS_MAX.div_ceil(WATCH_LOGS_PER_SEAL)) {
+            let mut pairs = self.tokens.open_marker(self.scope, part).ok()?.seen.into_iter();
+            position.restored_at_ms = pairs.next()?.0.0;
+            position.logs.extend(pairs.map(|(log, offset)| LogPosition { log: LogId(log.0), offset }));
         }
-        Some(BucketPosition { logs, listed_upto })
+        if let Some(key) = fields.next() {
+            let key = decode_key(key).filter(|key| key.len() <= PARTITION_KEY_BYTES_MAX)?;
+            position.listed_upto = Some((key, fields.next().and_then(decode_sort_key)));
+        }
+        Some(position)
     }
 
     pub(super) fn seal(&self, position: &BucketPosition, nonce: u64) -> String {
         let part = |first| {
             let logs = position.logs.iter().skip(first).take(WATCH_LOGS_PER_SEAL);
             let pairs = logs.map(|at| (WriterId(at.log.0), at.offset));
-            let seen = std::iter::once((WriterId(0), nonce)).chain(pairs).collect();
+            let seen = std::iter::once((WriterId(position.restored_at_ms), nonce)).chain(pairs).collect();
             self.tokens.seal_marker(self.scope, &SeenMarker { seen })
         };
         let firsts = (0..position.logs.len().clamp(1, WATCH_LOGS_MAX)).step_by(WATCH_LOGS_PER_SEAL);
         let parts = firsts.map(part).collect::<Vec<_>>().join(".");
         match &position.listed_upto {
-            Some(key) => format!("{parts}~{}", URL_SAFE_NO_PAD.encode(key)),
+            Some((key, upto)) => {
+                format!("{parts}~{}~{}", URL_SAFE_NO_PAD.encode(key), encode_sort_key(upto.as_ref()))
+            }
             None => parts,
         }
     }
@@ -300,15 +340,33 @@ impl BucketEventIds {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use troupe_base::clock::WallMs;
 
     proptest! {
         #[test]
-        fn an_id_is_read_as_it_was_written_and_only_for_its_prefix(logs: Vec<(u64, u64)>, listed_upto: Option<String>) {
+        fn an_id_is_read_as_it_was_written_and_only_for_its_prefix(
+            logs: Vec<(u64, u64)>, restored_at_ms: u64, listed_upto: Option<(String, String)>,
+        ) {
             let ids = |prefix| BucketEventIds::new(TokenKey::new(&[1; 32]), BucketId([2; 32]), prefix);
             let logs = logs.into_iter().map(|(log, offset)| LogPosition { log: LogId(log), offset }).collect();
-            let position = BucketPosition { logs, listed_upto };
+            let listed_upto = listed_upto.map(|(key, upto)| (key, SortKey::new(&upto).ok()));
+            let position = BucketPosition { logs, restored_at_ms, listed_upto };
             let id = ids("a").seal(&position, 7);
             prop_assert_eq!((ids("a").open(&id), ids("b").open(&id)), (Some(position), None));
+        }
+
+        #[test]
+        fn a_position_is_read_as_it_was_written_and_only_for_its_partition(
+            stage in 0..3_usize, after: String, upto: Option<String>,
+        ) {
+            let events = PartitionEvents { tokens: TokenKey::new(&[1; 32]) };
+            let marker = |time| SeenMarker::default().issued_at(WallMs(time));
+            let stage = [Stage::Listing, Stage::Following, Stage::Pruning(SortKey::new(&after).ok())][stage].clone();
+            let unfinished = upto.map(|upto| (marker(2), SortKey::new(&upto).ok()));
+            let position = PartitionPosition { stage, seen: marker(1), unfinished };
+            let text = events.seal(PartitionHash([1; 16]), &position);
+            let opened = [1, 2].map(|byte| events.open(PartitionHash([byte; 16]), &text));
+            prop_assert_eq!(opened, [Some(position), None]);
         }
     }
 }

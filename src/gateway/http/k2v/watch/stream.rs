@@ -6,7 +6,7 @@
 use crate::budget::Share;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
-use crate::http::json::{push_optional, push_string};
+use crate::http::json::{push_base64, push_optional, push_string};
 use crate::http::k2v::item_json::{ItemFields, push_item};
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
@@ -29,11 +29,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::account::processor::in_turns;
 use troupe_base::account::{Account, FairSemaphore};
-use troupe_base::ids::Partition;
+use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_base::job::Stop;
-use troupe_causality::{Item, TokenKey};
+use troupe_causality::TokenKey;
 use troupe_control::Control;
-use troupe_polls::feed::{Feed, FeedEvent};
+use troupe_polls::feed::{Feed, FeedEvent, ResetReason};
 use troupe_quorum::ReadError;
 
 /// Writes the events of one kind of feed.
@@ -50,12 +50,22 @@ pub(super) trait Render: Send + Unpin + 'static {
 pub(super) struct Rendered<R: Render> {
     pub(super) feed: R::Feed,
     pub(super) events: R,
+    /// Whether the client has sent an id. If the feed can use nothing of it, it is of another cluster or bucket.
+    pub(super) has_id: bool,
 }
 
 impl<R: Render> Pages for Rendered<R> {
     async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
-        let Rendered { feed, events } = self;
-        let is_last = feed.next_page(item_bytes_max, &mut |event| events.push(out, event)).await?;
+        let Rendered { feed, events, has_id } = self;
+        let mut emit = |mut event: FeedEvent<'_, _>| {
+            if let FeedEvent::Reset(None, reason @ ResetReason::New, _) = &mut event
+                && *has_id
+            {
+                *reason = ResetReason::Lost;
+            }
+            events.push(out, event);
+        };
+        let is_last = feed.next_page(item_bytes_max, &mut emit).await?;
         Ok(if is_last { PageEnd::Last } else { PageEnd::More })
     }
 }
@@ -202,44 +212,55 @@ impl<R: Render> EventStream<R> {
 // How events look on the wire (HTML Living Standard, "Server-sent events").
 //
 // ```text
-// event: reset         event: item                      event: ready      event: error
-// data: {"pk":null}    data: {"pk":…,"sk":…,"ct":…,…}   data: {}          data: {"code":…}
-// id: …                [id: …]                          id: …
+// event: item
+// data: {"pk":…,"sk":…,"ct":…,…}
+// [id: …]
 // ```
 //
 // The data is JSON, which has no line break. An empty line ends each event.
 
-/// An id that resumes nothing. It is not empty, because an empty id would fall back to `last_event_id` in the URL.
-pub(super) const NO_POSITION: &str = "0";
-
 const END: &[u8] = b"\n\n";
 
-/// Appends an `item`: what a listing shows of it, after its partition key.
-pub(super) fn push_item_event(
-    out: &mut Vec<u8>,
-    partition: &Partition,
-    sort_key: &str,
-    item: &Item<'_>,
-    tokens: &TokenKey,
-) {
-    out.extend_from_slice(b"event: item\ndata: {\"pk\":");
-    push_string(out, partition.key.as_str());
-    let brace = out.len();
-    push_item(out, partition.hash, sort_key, item, tokens, ItemFields { etag: true, values: true });
-    out[brace] = b',';
+/// Appends an event without an id.
+pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens: &TokenKey) {
+    match *event {
+        FeedEvent::Item(partition, sort_key, item) => {
+            out.extend_from_slice(b"event: item\ndata: {\"pk\":");
+            push_string(out, partition.key.as_str());
+            let brace = out.len();
+            push_item(out, partition.hash, sort_key, item, tokens, ItemFields { etag: true, values: true });
+            out[brace] = b',';
+        }
+        FeedEvent::Reset(partition, reason, _) => {
+            out.extend_from_slice(b"event: reset\ndata: {\"pk\":");
+            push_optional(out, partition.map(PartitionKey::as_str));
+            out.extend_from_slice(match reason {
+                ResetReason::New => br#","reason":"new"}"#,
+                ResetReason::Expired => br#","reason":"expired"}"#,
+                ResetReason::Lost => br#","reason":"lost"}"#,
+            });
+        }
+        FeedEvent::Prune { partition, after, upto, kept } => {
+            out.extend_from_slice(b"event: prune\ndata: {\"pk\":");
+            push_string(out, partition.as_str());
+            out.extend_from_slice(br#","after":"#);
+            push_optional(out, after.map(SortKey::as_str));
+            out.extend_from_slice(br#","upto":"#);
+            push_optional(out, upto.map(SortKey::as_str));
+            out.extend_from_slice(br#","keep":"#);
+            push_base64(out, &kept.iter().flat_map(|key| fnv1a(key).to_be_bytes()).collect::<Vec<u8>>());
+            out.push(b'}');
+        }
+        FeedEvent::Ready => out.extend_from_slice(b"event: ready\ndata: {}"),
+        FeedEvent::Position(_) => return,
+    }
     out.extend_from_slice(END);
 }
 
-/// Appends a `reset`. `id` must not cover what the client drops, in case it disconnects before the listing ends.
-pub(super) fn push_reset(out: &mut Vec<u8>, partition_key: Option<&str>, id: &str) {
-    out.extend_from_slice(b"event: reset\ndata: {\"pk\":");
-    push_optional(out, partition_key);
-    out.extend_from_slice(b"}\n\n");
-    push_id(out, id);
-}
-
-pub(super) fn push_ready(out: &mut Vec<u8>) {
-    out.extend_from_slice(b"event: ready\ndata: {}\n\n");
+/// FNV-1a with 64 bits, which any client can compute in three lines. A collision keeps a deleted item, and deletes none.
+fn fnv1a(key: &str) -> u64 {
+    key.bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 fn push_error(out: &mut Vec<u8>, body: &[u8]) {

@@ -1,0 +1,275 @@
+//! A device whose connections are short, or which returns after its deletions were forgotten, or after a restore.
+
+use super::follower::list_feed;
+use crate::queues::simulate_with_limits;
+use futures_util::future::join_all;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::sleep;
+use troupe_base::clock::wall_now;
+use troupe_base::ids::{SortKey, WriterId};
+use troupe_base::mutation::Mutation;
+use troupe_causality::{SeenMarker, Value};
+use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason, Stage};
+use troupe_shard::ShardLimits;
+use troupe_store::Position;
+use troupe_test_engines::{BUCKET, Cluster, partition, texts};
+
+const DELAY: Duration = Duration::from_secs(8);
+const ITEMS: usize = 24;
+
+/// Four such values lie between two positions, and a page has 30.
+const PADDING: usize = 8500;
+
+fn simulate<T: Send + 'static>(
+    replicas: u8,
+    mutation: Option<Mutation>,
+    story: impl AsyncFnOnce(Store) -> T + Send + 'static,
+) -> T {
+    let limits = ShardLimits { tombstone_delay_ms: DELAY.as_secs() * 1000, ..ShardLimits::default() };
+    simulate_with_limits(replicas, limits, mutation, async move |cluster| {
+        let mut store = Store { cluster, replicas: replicas.into(), items: BTreeMap::new() };
+        for key in 0..ITEMS {
+            store.write(key, Some(0)).await;
+        }
+        story(store).await
+    })
+}
+
+/// A cluster, and what it holds in the partition `pk`.
+struct Store {
+    cluster: Cluster,
+    replicas: usize,
+    items: BTreeMap<String, String>,
+}
+
+impl Store {
+    async fn write(&mut self, key: usize, number: Option<usize>) {
+        let key = format!("{key:03}");
+        let context = self.cluster.item(0, &key).await.expect("all nodes are up").token_context();
+        let text = number.map(|number| format!("{number:<PADDING$}"));
+        let value = text.clone().map_or(Value::Tombstone, |text| Value::Bytes(text.into_bytes().into()));
+        self.cluster.write_to(0, "pk", &key, context, value).await.expect("all nodes are up");
+        match number {
+            Some(number) => self.items.insert(key, number.to_string()),
+            None => self.items.remove(&key),
+        };
+    }
+
+    /// Lets the delay pass, and raises the horizon over every tombstone.
+    async fn expire(&self) {
+        sleep(Duration::from_secs(1)).await;
+        let upto = Position(wall_now().0);
+        sleep(DELAY).await;
+        let nodes = self.cluster.nodes[..self.replicas].iter();
+        let raised = nodes.map(|node| node.shards.allow_collection(partition("pk").shard(), upto, false));
+        join_all(raised).await.into_iter().for_each(|raised| raised.expect("the shard runs"));
+    }
+
+    /// Has some replicas say that they were restored just now.
+    async fn restore(&self, replicas: usize) {
+        sleep(Duration::from_secs(1)).await;
+        for node in &self.cluster.nodes[..replicas] {
+            node.shards.change_logs().set_restored_at_ms(wall_now().0);
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+#[derive(Default)]
+struct Device<P> {
+    copy: BTreeMap<String, String>,
+    position: P,
+    resets: Vec<ResetReason>,
+    items: usize,
+    /// Whether it ignores tombstones, as if they had been collected.
+    misses_deletions: bool,
+}
+
+impl<P: Clone + Send> Device<P> {
+    /// Applies events until `Ready`, and returns whether that was among the first `events_max`.
+    async fn receive(&mut self, mut feed: impl Feed<Position = P>, mut events_max: usize) -> bool {
+        let mut is_ready = false;
+        while !is_ready && events_max > 0 {
+            let mut apply = |event: FeedEvent<'_, P>| {
+                if events_max > 0 {
+                    events_max -= 1;
+                    is_ready |= matches!(event, FeedEvent::Ready);
+                    self.apply(&event);
+                }
+            };
+            feed.next_page(usize::MAX, &mut apply).await.expect("all nodes are up");
+        }
+        is_ready
+    }
+
+    fn apply(&mut self, event: &FeedEvent<'_, P>) {
+        match *event {
+            FeedEvent::Reset(_, reason, position) => {
+                self.copy.clear();
+                self.resets.push(reason);
+                self.position = position.clone();
+            }
+            FeedEvent::Item(_, key, item) if item.is_tombstone() => {
+                self.copy.retain(|held, _| held != key || self.misses_deletions);
+            }
+            FeedEvent::Item(_, key, item) => {
+                self.items += 1;
+                self.copy.insert(key.to_owned(), texts(item).concat().trim().to_owned());
+            }
+            FeedEvent::Prune { after, upto, kept, .. } => self.copy.retain(|key, _| {
+                let is_upto = |bound: &SortKey| key.as_str() <= bound.as_str();
+                after.is_some_and(is_upto) || !upto.is_none_or(is_upto) || kept.contains(key)
+            }),
+            FeedEvent::Position(position) => self.position = position.clone(),
+            FeedEvent::Ready => {}
+        }
+    }
+}
+
+impl Device<PartitionPositions> {
+    async fn connect(&mut self, store: &Store, node: usize, prunes: bool, events_max: usize) -> bool {
+        let feed = list_feed(&store.cluster.nodes[node].replicas, &["pk"], &self.position, prunes);
+        self.receive(feed, events_max).await
+    }
+
+    /// Makes its markers name writer ids that no replica has, as after a restore of an older copy.
+    fn forget_writers(&mut self) {
+        let foreign = |marker: &mut SeenMarker| {
+            let issued = marker.issued().expect("a feed dates its markers");
+            let seen = marker.positions().map(|(writer, time)| (WriterId(!writer.0), time)).collect();
+            *marker = SeenMarker { seen }.issued_at(issued);
+        };
+        let position = &mut self.position[0].1;
+        foreign(&mut position.seen);
+        position.unfinished.iter_mut().for_each(|(marker, _)| foreign(marker));
+    }
+}
+
+impl Device<BucketPosition> {
+    async fn connect(&mut self, store: &Store, events_max: usize) -> bool {
+        let feed = store.cluster.nodes[0].replicas.bucket_feed(BUCKET, String::new(), self.position.clone());
+        self.receive(feed, events_max).await
+    }
+}
+
+#[test]
+fn short_connections_finish_a_listing_and_a_long_catch_up_with_one_reset() {
+    simulate(3, None, async |mut store| {
+        let mut of_list = Device::<PartitionPositions>::default();
+        let mut of_bucket = Device::<BucketPosition>::default();
+        for number in 1..=2 {
+            let mut are_ready = [false; 2];
+            for node in (0..4).cycle().take(ITEMS) {
+                are_ready =
+                    [of_list.connect(&store, node, false, 9).await, of_bucket.connect(&store, 9).await];
+            }
+            assert_eq!(are_ready, [true; 2]);
+            assert_eq!([&of_list.copy, &of_bucket.copy], [&store.items; 2]);
+            for key in 0..ITEMS {
+                store.write(key, Some(number)).await;
+            }
+        }
+        assert_eq!([of_list.resets, of_bucket.resets], [[ResetReason::New]; 2]);
+    });
+}
+
+#[test]
+fn a_device_that_prunes_gets_only_what_changed_and_another_one_an_expired_reset() {
+    for replicas in [1, 3] {
+        simulate(replicas, None, async |mut store| {
+            for key in ITEMS..3 * ITEMS {
+                store.write(key, Some(0)).await;
+            }
+            let mut devices = [true, false].map(|prunes| (prunes, Device::<PartitionPositions>::default()));
+            for (prunes, device) in &mut devices {
+                device.connect(&store, 0, *prunes, usize::MAX).await;
+                device.items = 0;
+                device.misses_deletions = true;
+            }
+            for (key, number) in [(0, None), (5, Some(1)), (40, None), (3 * ITEMS - 1, None), (99, Some(1))] {
+                store.write(key, number).await;
+            }
+            store.expire().await;
+            for (prunes, device) in &mut devices {
+                device.connect(&store, 1, *prunes, usize::MAX).await;
+                assert_eq!(device.copy, store.items);
+            }
+            let [(_, pruning), (_, listing)] = devices;
+            assert_eq!((pruning.items, pruning.resets), (2, vec![ResetReason::New]));
+            assert_eq!(listing.resets, [ResetReason::New, ResetReason::Expired]);
+        });
+    }
+}
+
+#[test]
+fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three_was_restored() {
+    for (restored, is_lost) in [(1, false), (2, true)] {
+        simulate(3, None, async move |store| {
+            let mut devices = Vec::new();
+            for (events_max, prunes) in
+                [1, 3, 9, usize::MAX].into_iter().flat_map(|at| [(at, false), (at, true)])
+            {
+                let mut device = Device::<PartitionPositions>::default();
+                device.connect(&store, 0, prunes, events_max).await;
+                device.forget_writers();
+                devices.push((prunes, device));
+            }
+            let mut of_bucket = Device::<BucketPosition>::default();
+            of_bucket.connect(&store, 9).await;
+            store.expire().await;
+            store.restore(restored).await;
+            for (prunes, mut device) in devices {
+                device.connect(&store, 3, prunes, 1).await;
+                assert_eq!(device.resets[1..] == [ResetReason::Lost], is_lost, "it is the first event");
+                device.connect(&store, 2, prunes, usize::MAX).await;
+                let losses = device.resets.iter().filter(|reason| **reason == ResetReason::Lost).count();
+                assert_eq!((losses, &device.copy), (is_lost.into(), &store.items));
+            }
+            of_bucket.connect(&store, usize::MAX).await;
+            assert_eq!(of_bucket.resets[1..] == [ResetReason::Lost], is_lost);
+        });
+    }
+}
+
+/// Whether a device that is cut off at random has what the store holds at every `Ready`.
+fn is_whole_at_every_ready(seed: u64, mutation: Option<Mutation>) -> bool {
+    simulate(if seed % 4 == 3 { 1 } else { 3 }, mutation, async move |mut store| {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut device = Device::<PartitionPositions>::default();
+        let prunes = seed.is_multiple_of(2);
+        for step in (1..=30).rev() {
+            for _ in 0..random.random_range(0..5) {
+                store.write(random.random_range(0..2 * ITEMS), random.random_bool(0.7).then_some(step)).await;
+            }
+            let is_pruning = |device: &Device<PartitionPositions>| {
+                device.position.iter().any(|(_, position)| position.stage == Stage::Pruning(None))
+            };
+            if random.random_bool(0.2) {
+                store.expire().await;
+                // From here until it has pruned, no tombstone need reach it.
+                device.misses_deletions = prunes && is_pruning(&device);
+            }
+            let node = random.random_range(0..=store.replicas);
+            let events_max = if step == 1 { usize::MAX } else { random.random_range(1..12) };
+            if device.connect(&store, node, prunes, events_max).await && device.copy != store.items {
+                return false;
+            }
+            device.misses_deletions = false;
+        }
+        !prunes || device.resets == [ResetReason::New]
+    })
+}
+
+#[test]
+#[ignore = "slow: run `.ci/run`"]
+fn a_device_that_is_cut_off_at_random_is_whole_at_every_ready() {
+    for seed in 0..crate::seeded::seeds(8) {
+        assert!(is_whole_at_every_ready(seed, None), "seed {seed}");
+    }
+    assert!(
+        (0..8).any(|seed| !is_whole_at_every_ready(seed, Some(Mutation::ContinuedReadCoversItsBeginning)))
+    );
+}
