@@ -93,6 +93,8 @@ export interface WatchOptions {
   signal?: AbortSignal
   /** The `cursor` of the last change that an earlier watch of the same partitions handled. */
   since?: string | null
+  /** For a list of partitions: an expired cursor brings only the changed items and changes of the kind `prune`, and no `reset`. */
+  prune?: boolean
   /** Called with each failure after which the watch reconnects. */
   onInterruption?: (error: K2VError) => void
 }
@@ -196,8 +198,16 @@ export interface PartitionInfo {
 export type Change =
   /** The present state of an item. It was deleted or has expired unless `item.exists`. */
   | { kind: 'item'; item: Item; cursor: string | undefined }
-  /** Drop your copy of this partition, or of all if the key is null. Its present items follow. */
-  | { kind: 'reset'; partitionKey: string | null; cursor: string | undefined }
+  /**
+   * The present items of this partition follow, or of all if the key is null, and then `ready`. `new`: there was no cursor.
+   * `expired`: what the listing lacks was deleted. `lost`: the store may have lost writes, as by a restore, so your copy may
+   * be the last of what the listing lacks.
+   */
+  | { kind: 'reset'; partitionKey: string | null; reason: 'new' | 'expired' | 'lost'; cursor: string | undefined }
+  /** Tells which items of one range of sort keys were deleted. Ask for each item that you hold: outside the range it says no. */
+  | { kind: 'prune'; partitionKey: string; isDeleted(sortKey: string): boolean; cursor: string | undefined }
+  /** Only the cursor has changed. Store it like any other: an older one expires sooner, and repeats more. */
+  | { kind: 'cursor'; cursor: string | undefined }
   /** The watch has caught up. */
   | { kind: 'ready'; cursor: string | undefined }
 

@@ -1117,7 +1117,7 @@ const WRITE = ['expiresIn', 'expiresAt', 'signal']
 const ENTRY = ['partitionKey', 'sortKey', 'value', 'token', 'condition', 'expiresIn', 'expiresAt']
 const ACTIONS = ['set', 'delete', 'add', 'touch', 'enqueue', 'requeue']
 const OPERATION = ['sortKey', 'condition', 'get', ...ACTIONS, 'min', 'max', 'delay', 'lease', 'expiresIn', 'expiresAt']
-const WATCH = ['since', 'onInterruption', 'signal']
+const WATCH = ['since', 'prune', 'onInterruption', 'signal']
 const QUEUE = ['lease', 'maxAttempts', 'deadLetter', 'onInterruption']
 const BUCKET = ['url', 'bucket', 'endpoints', 'credentials', 'region', 'timeout', 'deadline', 'traceparent']
 const LIMITS = ['requestsPerSecond', 'bytesPerSecond', 'storedBytes']
@@ -1194,6 +1194,7 @@ const OPTIONS = {
   pageSize: COUNT,
   partitionKey: NAME,
   prefix: { ...STRING, narrows: true },
+  prune: BOOLEAN,
   read: { ...BOOLEAN, narrows: true },
   region: NAME,
   requestsPerSecond: { ...COUNT, narrows: true },
@@ -1328,11 +1329,11 @@ function describe(value) {
 // --- Watching
 
 /** Follows the server's event stream, across lost connections and nodes. */
-async function* follow(caller, scope, { since, signal, onInterruption }) {
+async function* follow(caller, scope, { since, prune, signal, onInterruption }) {
   let [cursor, isEstablished, failures] = [since, false, 0]
   while (!signal?.aborted) {
     // The cursor of many partitions is longer than proxies allow a URL or a header to be.
-    const body = jsonBytes({ ...scope, lastEventId: cursor || undefined })
+    const body = jsonBytes({ ...scope, lastEventId: cursor || undefined, prune: prune || undefined })
     const headers = { accept: 'text/event-stream' }
     const call = { method: 'POST', safety: READ, query: { watch: '' }, headers, body, wait: Infinity, signal }
     let exchange
@@ -1342,9 +1343,10 @@ async function* follow(caller, scope, { since, signal, onInterruption }) {
       for await (const event of serverSentEvents(exchange.text(), cursor)) {
         if (signal?.aborted) return
         const change = parsing(call, () => parseChange(event))
+        const hasMoved = event.cursor !== cursor
         cursor = event.cursor
-        if (change?.kind === 'ready') failures = 0
-        if (change) yield change
+        if (change?.kind === 'ready' || (hasMoved && ['item', 'prune'].includes(change?.kind))) failures = 0
+        if (change || hasMoved) yield change ?? { kind: 'cursor', cursor }
       }
       throw new Unavailable('the node ended the stream')
     } catch (error) {
@@ -1391,13 +1393,33 @@ async function* serverSentEvents(chunks, cursor) {
 }
 
 function parseChange({ name, data, cursor }) {
-  if (!['item', 'reset', 'ready', 'error'].includes(name)) return undefined
+  if (!['item', 'reset', 'prune', 'ready', 'error'].includes(name)) return undefined
   const body = JSON.parse(data)
   if (name === 'item') return { kind: name, item: new Item(body.pk, body), cursor }
-  if (name === 'reset') return { kind: name, partitionKey: body.pk, cursor }
+  if (name === 'reset') {
+    return { kind: name, partitionKey: body.pk, reason: ['new', 'expired'].includes(body.reason) ? body.reason : 'lost', cursor }
+  }
+  if (name === 'prune') return { kind: name, partitionKey: body.pk, isDeleted: deletedBy(body), cursor }
   if (name === 'ready') return { kind: name, cursor }
   // If the cause lasts, the next connection is refused with a status, which gives the error its class.
   throw new Unavailable(`the node ended the stream: ${body.message}`, { code: body.code })
+}
+
+/** The test of a `prune` event. Keys are ordered by their UTF-8, which is not the order of JavaScript's strings. */
+function deletedBy({ after, upto, keep }) {
+  const [low, high] = [after, upto].map((key) => key && utf8(key))
+  const hashes = new DataView(fromBase64(keep).buffer)
+  const kept = new Set(Array.from({ length: hashes.byteLength / 8 }, (_, at) => hashes.getBigUint64(8 * at)))
+  const isAbove = (key, bound) => {
+    const at = key.findIndex((byte, index) => byte !== bound[index])
+    return at >= 0 && key[at] > (bound[at] ?? -1)
+  }
+  return (sortKey) => {
+    const key = utf8(sortKey)
+    if ((low && !isAbove(key, low)) || (high && isAbove(key, high))) return false
+    const fnv1a = key.reduce((hash, byte) => BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x100000001b3n), 0xcbf29ce484222325n)
+    return !kept.has(fnv1a)
+  }
 }
 
 // --- Calls: endpoints, retries, and the classes of failures

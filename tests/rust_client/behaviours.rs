@@ -4,13 +4,12 @@
 use crate::faulty_proxy::{FaultyProxy, fault_cases};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
-use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use k2v_client::{
-    BatchDelete, BatchInsert, BatchRead, Bucket, Call, Delegation, Error, ErrorClass, Event, Expiry,
+    BatchDelete, BatchInsert, BatchRead, Bucket, Call, Delegation, Error, ErrorClass, Event, Events, Expiry,
     FailureReason, Items, K2vClient, KeyRange, Lock, Op, Partition, Queue, QueueStats, RateLimit,
-    RetryPolicy, Scope, Union, Value, to_json,
+    ResetReason, RetryPolicy, Scope, Union, Value, to_json,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -59,6 +58,9 @@ async fn the_library_has_the_behaviours_of_every_client() {
         batches_write_and_read_many_items(&bucket);
         listings_stream_across_pages(&bucket);
         watch_yields_content_then_changes();
+        watch_says_why_it_resets(&bucket);
+        watch_resumes_a_listing(&bucket);
+        watch_prunes_deleted_items(&bucket);
         watch_follows_several_partitions(&bucket);
         errors_have_classes(&cluster);
         widest_action_must_be_spelt_out(&bucket, &endpoints[1]);
@@ -544,7 +546,11 @@ async fn watch_yields_content_then_changes(partition: &Partition) {
     partition.set("old", "v").await.unwrap();
     let mut watch = partition.watch();
     let content = watch.try_next().await.unwrap().unwrap();
-    assert!(content.is_whole && content.items.len() == 1 && content.items[0].sort_key == "old");
+    assert!(
+        content.reset == Some(ResetReason::New)
+            && content.items.len() == 1
+            && content.items[0].sort_key == "old"
+    );
     for (sk, write) in [("new", Op::set("new", "v")), ("old", Op::delete("old"))] {
         let etag = partition.transact(&[write]).await.unwrap().remove(0).etag;
         // An item may be delivered twice.
@@ -553,8 +559,66 @@ async fn watch_yields_content_then_changes(partition: &Partition) {
     }
 }
 
+async fn watch_says_why_it_resets(partition: &Partition, bucket: &Bucket) {
+    let open = || bucket.watch_partitions([partition.key()]);
+    let foreign = open().since("of-another-cluster".into());
+    for (mut events, reason) in [(open(), ResetReason::New), (foreign, ResetReason::Lost)] {
+        assert_eq!(events.try_next().await.unwrap(), Some(Event::Reset { partition_key: None, reason }));
+    }
+}
+
+/// The events before the first that `is_end` accepts, and the cursor after that one.
+async fn events_until(mut events: Events, is_end: impl Fn(&Event) -> bool) -> (Vec<Event>, String) {
+    let before = (&mut events).map(Result::unwrap).take_while(|event| std::future::ready(!is_end(event)));
+    let before = before.collect().await;
+    loop {
+        if let Some(Event::Cursor(cursor)) = events.try_next().await.unwrap() {
+            return (before, cursor.into());
+        }
+    }
+}
+
+async fn watch_resumes_a_listing(partition: &Partition, bucket: &Bucket) {
+    let pk = partition.key();
+    let writes: Vec<_> =
+        ('a'..='l').map(|sk| BatchInsert::new(pk, sk.to_string(), "x".repeat(20_000))).collect();
+    bucket.insert_batch(&writes).await.unwrap();
+    let key_of = |event: &Event| match event {
+        Event::Item { entry, .. } => entry.sort_key.clone(),
+        Event::Reset { .. } => "reset".to_owned(),
+        Event::Prune(_) | Event::Ready | Event::Cursor(_) => String::new(),
+    };
+    for is_prefix in [false, true] {
+        let open = || if is_prefix { bucket.watch_prefix(pk) } else { bucket.watch_partitions([pk]) };
+        let (_, cursor) = events_until(open(), |event| key_of(event) == "h").await;
+        let (rest, _) = events_until(open().since(cursor.into()), |event| *event == Event::Ready).await;
+        let keys: String = rest.iter().map(key_of).collect();
+        assert!(keys.starts_with("ijkl") && !keys.contains("reset"), "{keys}");
+    }
+}
+
+async fn watch_prunes_deleted_items(partition: &Partition, bucket: &Bucket) {
+    let kept = ["b", "\u{ff5e}", "\u{ff5e}\u{ff5e}", "\u{1f600}"];
+    let deleted = ["a", "bb", "\u{ff5f}", "\u{1f601}"];
+    let writes = kept.map(|sk| BatchInsert::new(partition.key(), sk, "x".repeat(150_000)));
+    bucket.insert_batch(&writes).await.unwrap();
+    let open = || bucket.watch_partitions([partition.key()]);
+    let (_, cursor) = events_until(open(), |event| *event == Event::Ready).await;
+    // The suffix makes it the cursor of a watch that has found its marker expired.
+    let resumed = open().since(format!("{cursor}~p~").into()).prune();
+    let mut found = Vec::new();
+    for event in events_until(resumed, |event| *event == Event::Ready).await.0 {
+        if let Event::Prune(prune) = event {
+            found.push(
+                kept.into_iter().chain(deleted).filter(|key| prune.is_deleted(key)).collect::<Vec<_>>(),
+            );
+        }
+    }
+    assert!(found.len() > 1 && found.concat() == deleted, "{found:?}");
+}
+
 /// Reads events until each of `wanted`, as `pk sk`, has come, and returns all items that came.
-async fn until_seen(events: &mut BoxStream<'_, Result<Event, Error>>, wanted: &[&str]) -> BTreeSet<String> {
+async fn until_seen(events: &mut Events, wanted: &[&str]) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
     while !wanted.iter().all(|item| seen.contains(*item)) {
         if let Event::Item { partition_key, entry } = events.next().await.unwrap().unwrap() {

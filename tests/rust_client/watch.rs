@@ -101,6 +101,9 @@ fn a_watch_goes_on_from_the_marker_of_an_earlier_one() {
     let marker = seen[1]["marker"].as_str().unwrap();
     let later = next_lines(&["watch", "pk", "--since", marker], 1);
     assert_eq!((later[0]["event"].as_str(), later[0]["sk"].as_str()), (Some("change"), Some("b")));
+    let foreign = next_lines(&["watch", "pk", "--since", "of-another-cluster"], 2);
+    assert_eq!(foreign[0], serde_json::json!({ "event": "reset", "reason": "lost" }));
+    assert_eq!(foreign[1]["event"], "snapshot");
 }
 
 #[test]
@@ -130,6 +133,6 @@ fn a_watch_prints_a_table_and_runs_a_command_for_each_change() {
     assert!(second.starts_with("change pk b2 {") && second.ends_with("\"v\":[\"eA==\"]}"), "{second}");
 
     assert_eq!(program.run("watch pk --markers -o table").code, 2);
-    let refused = program.run("watch pk --since forged");
+    let refused = program.run("watch pk --prefix a --since forged");
     assert!(refused.code != 0 && refused.err.contains("leave --since out"), "{refused:?}");
 }

@@ -384,6 +384,40 @@ const behaviours = {
     await rest
   },
 
+  async watch_says_why_it_resets({ kv, key, items }) {
+    for (const [since, reason] of [[undefined, 'new'], ['of-another-cluster', 'lost']]) {
+      for (const watch of [items.watch({ since }), kv.watch({ prefix: key, since })]) {
+        const change = await next(watch)
+        equal(change.kind === 'reset' && change.reason, reason)
+        await watch.return()
+      }
+    }
+  },
+
+  async watch_resumes_a_listing({ kv, key, items }) {
+    const sortKeys = [...'abcdefghijkl']
+    await kv.write(sortKeys.map((sortKey) => ({ partitionKey: key, sortKey, value: 'x'.repeat(20_000) })))
+    for (const isPrefix of [false, true]) {
+      /** @param {string | undefined} since */
+      const open = (since) => (isPrefix ? kv.watch({ prefix: key, since }) : items.watch({ since }))
+      const first = await changesUntil(open(undefined), (change) => change.kind === 'item' && change.item.sortKey === 'h')
+      const rest = await changesUntil(open(first.at(-1)?.cursor), (change) => change.kind === 'ready')
+      equal(rest.some((change) => change.kind === 'reset'), false)
+      equal(rest.flatMap((change) => (change.kind === 'item' ? [change.item.sortKey] : [])).slice(0, 4), [...'ijkl'])
+    }
+  },
+
+  async watch_prunes_deleted_items({ kv, key, items }) {
+    const [kept, deleted] = [['b', '\uff5e', '\uff5e\uff5e', '\u{1f600}'], ['a', 'bb', '\uff5f', '\u{1f601}']]
+    await kv.write(kept.map((sortKey) => ({ partitionKey: key, sortKey, value: 'x'.repeat(150_000) })))
+    const listing = await changesUntil(items.watch(), (change) => change.kind === 'ready')
+    // The suffix makes it the cursor of a watch that has found its marker expired.
+    const watch = items.watch({ since: `${listing.at(-1)?.cursor}~p~`, prune: true })
+    const changes = await changesUntil(watch, (change) => change.kind === 'ready')
+    const found = changes.flatMap((change) => (change.kind === 'prune' ? [[...kept, ...deleted].filter(change.isDeleted)] : []))
+    equal([found.length > 1, found.flat()], [true, deleted])
+  },
+
   async watch_follows_several_partitions({ kv, key }) {
     const [a, b, c] = [...'abc'].map((name) => `${key}/${name}`)
     await kv.write([a, c].map((partitionKey) => ({ partitionKey, sortKey: 'x', value: '1' })))
@@ -630,7 +664,7 @@ const behaviours = {
     await fixture.control(`/cut/${new URL(endpoint).port}`)
     await fixture.kv.partition(keys[63]).set('a', '1')
     let change
-    while ((change = await next(watch)).kind !== 'item') equal(change.kind, 'ready')
+    while ((change = await next(watch)).kind !== 'item') equal(change.kind === 'reset', false)
     equal(change.item.partitionKey, keys[63])
     await watch.return()
   },
@@ -869,6 +903,19 @@ async function next(watch) {
   const result = await watch.next()
   if (result.done) throw new Error('the watch has ended')
   return result.value
+}
+
+/**
+ * The changes up to the first that `isLast` accepts. It ends the watch.
+ * @param {Watch} watch @param {(change: Awaited<ReturnType<typeof next>>) => boolean} isLast
+ */
+async function changesUntil(watch, isLast) {
+  const changes = []
+  for await (const change of watch) {
+    changes.push(change)
+    if (isLast(change)) break
+  }
+  return changes
 }
 
 /** @param {Watch} watch */

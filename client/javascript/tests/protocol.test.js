@@ -211,6 +211,7 @@ test('a watch resumes from the last complete event', () => {
   return answeredBy(answer, async (kv) => {
     const watch = kv.watch({ allPartitions: true, since: '0' })
     assert.deepEqual((await watch.next()).value, { kind: 'ready', cursor: '1' })
+    assert.deepEqual((await watch.next()).value, { kind: 'cursor', cursor: '2' })
     await assert.rejects(watch.next(), Denied)
     assert.deepEqual(resumed, [['one', '0'], ['two', '2']])
   })

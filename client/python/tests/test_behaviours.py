@@ -444,6 +444,35 @@ class Behaviours(ClusterTest):
             self.items.delete("a")
             until_item(watch, "a", None)
 
+    def test_watch_says_why_it_resets(self) -> None:
+        for since, reason in [(None, "new"), ("of-another-cluster", "lost")]:
+            for watch in self.items.watch(since=since), self.kv.watch(prefix=self.key, since=since):
+                with closing(watch):
+                    change = next(watch)
+                    self.assertEqual(change.reason if change.kind == "reset" else change, reason)
+
+    def test_watch_resumes_a_listing(self) -> None:
+        self.kv.write(Write(self.key, f"{n:02}", "x" * 20_000) for n in range(12))
+        scopes: list[dict[str, Any]] = [{"partitions": [self.key]}, {"prefix": self.key}]
+        for scope in scopes:
+            with closing(self.kv.watch(**scope)) as watch:
+                cursor = next(c.cursor for c in watch if c.kind == "item" and c.item.sort_key == "07")
+            with closing(self.kv.watch(**scope, since=cursor)) as watch:
+                rest = list(itertools.takewhile(lambda change: change.kind != "ready", watch))
+            self.assertNotIn("reset", [change.kind for change in rest])
+            self.assertEqual([c.item.sort_key for c in rest if c.kind == "item"][:4], ["08", "09", "10", "11"])
+
+    def test_watch_prunes_deleted_items(self) -> None:
+        kept, deleted = ["b", "\uff5e", "\uff5e\uff5e", "\U0001f600"], ["a", "bb", "\uff5f", "\U0001f601"]
+        self.kv.write(Write(self.key, key, "x" * 150_000) for key in kept)
+        with closing(self.items.watch()) as watch:
+            cursor = next(change.cursor for change in watch if change.kind == "ready")
+        # The suffix makes it the cursor of a watch that has found its marker expired.
+        with closing(self.items.watch(since=f"{cursor}~p~", prune=True)) as watch:
+            prunes = [c for c in itertools.takewhile(lambda change: change.kind != "ready", watch) if c.kind == "prune"]
+        self.assertGreater(len(prunes), 1)
+        self.assertEqual([key for prune in prunes for key in kept + deleted if prune.is_deleted(key)], deleted)
+
     def test_watch_follows_several_partitions(self) -> None:
         a, b, c = (f"{self.key}/{name}" for name in "abc")
         self.kv.write([Write(a, "x", "1"), Write(c, "x", "3")])

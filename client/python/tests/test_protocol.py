@@ -183,6 +183,7 @@ class Protocol(unittest.TestCase):
 
         watch = self.answered_by(answer).watch(since="0")
         self.assertEqual(next(watch), k2v.Ready("1"))
+        self.assertEqual(next(watch), k2v.CursorMoved("2"))
         self.assertRaises(k2v.Denied, next, watch)
         self.assertEqual(resumed, ["0", "2"])
 

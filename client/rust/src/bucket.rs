@@ -266,8 +266,7 @@ impl Bucket {
     ///
     /// # Errors
     /// [`Error::InvalidToken`] or [`Error::InvalidRequest`] if the server does not know the marker.
-    /// [`Error::MarkerExpired`] if the server has collected tombstones since the marker: poll without one, and treat
-    /// the result as the complete content of the range.
+    /// [`Error::MarkerExpired`] or [`Error::MarkerLost`]: poll without one, to get the complete content of the range.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {

@@ -70,7 +70,9 @@ pub(crate) struct WireWatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) prefix: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) last_event_id: Option<String>,
+    pub(crate) last_event_id: Option<SeenMarker>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) prune: bool,
 }
 
 impl Call {

@@ -48,6 +48,9 @@ pub enum Error {
     /// complete content of the range.
     #[error("the seen marker is too old: poll without one, and start again ({0})")]
     MarkerExpired(Box<RemoteError>),
+    /// Like [`Error::MarkerExpired`], but see [`ResetReason::Lost`](crate::ResetReason::Lost).
+    #[error("the store may have lost writes since the seen marker ({0})")]
+    MarkerLost(Box<RemoteError>),
     /// A key, a value or a body is over the server's limit.
     #[error("over the server's limit ({0})")]
     TooLarge(Box<RemoteError>),
@@ -174,6 +177,7 @@ impl Error {
             | Self::Conflict(remote)
             | Self::InvalidToken(remote)
             | Self::MarkerExpired(remote)
+            | Self::MarkerLost(remote)
             | Self::TooLarge(remote)
             | Self::InvalidRequest(remote)
             | Self::Unavailable(remote)
@@ -224,6 +228,7 @@ impl Error {
             | Self::Conflict(_)
             | Self::InvalidToken(_)
             | Self::MarkerExpired(_)
+            | Self::MarkerLost(_)
             | Self::TooLarge(_)
             | Self::InvalidRequest(_)
             | Self::ResponseTooLarge { .. }
@@ -412,6 +417,7 @@ impl From<RemoteError> for Error {
             (400, "AuthorizationHeaderMalformed") => Self::WrongRegion,
             (400, "CausalityToken" | "InvalidCausalityToken") => Self::InvalidToken,
             (400, "SeenMarkerExpired") => Self::MarkerExpired,
+            (400, "SeenMarkerLost") => Self::MarkerLost,
             (413, _) | (400, "KeyTooLong") => Self::TooLarge,
             (409, "TooManyConcurrentValues") => Self::Conflict,
             (412, _) => Self::PreconditionFailed,

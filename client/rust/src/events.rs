@@ -6,13 +6,20 @@ use crate::error::{Error, InvalidResponse};
 use crate::http_client::HttpClient;
 use crate::item::{Entry, WireEntry};
 use crate::throttle::Throttle;
+use crate::token::SeenMarker;
+use crate::watch::ErrorCallback;
 use crate::{limits, trace};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -26,13 +33,101 @@ pub enum Event {
         /// The item with its sort key.
         entry: Entry,
     },
-    /// Drop your copy of a partition: its present items follow. Every watch starts with this.
+    /// The present items of a partition follow. A watch without a cursor starts with this.
     Reset {
         /// The partition key, or `None` for all watched partitions.
         partition_key: Option<String>,
+        /// What it means if they lack an item of your copy.
+        reason: ResetReason,
     },
+    /// See [`Events::prune`].
+    Prune(Prune),
     /// The events so far add up to the present content.
     Ready,
+    /// Covers the events so far, also within a listing. Store it for [`Events::since`].
+    Cursor(SeenMarker),
+}
+
+/// Why a watch lists all items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ResetReason {
+    /// It had no cursor.
+    New,
+    /// Its cursor was too old. What the listing lacks was deleted.
+    Expired,
+    /// The store may have lost writes, as by a restore. Your copy may be the last of what the listing lacks.
+    #[serde(other)]
+    Lost,
+}
+
+/// Tells which items of one range of sort keys were deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Prune {
+    /// The partition key.
+    pub partition_key: String,
+    after: Option<String>,
+    upto: Option<String>,
+    keep: BTreeSet<u64>,
+}
+
+impl Prune {
+    /// Whether the key is in the range, and its item does not exist. Ask for each item that you hold.
+    pub fn is_deleted(&self, sort_key: &str) -> bool {
+        let fnv1a = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+        self.after.as_deref().is_none_or(|after| after < sort_key)
+            && self.upto.as_deref().is_none_or(|upto| sort_key <= upto)
+            && !self.keep.contains(&sort_key.bytes().fold(0xcbf2_9ce4_8422_2325, fnv1a))
+    }
+}
+
+/// The stream of [`Bucket::watch_partitions`] and its variants. Its options are fixed when it is first polled.
+#[must_use = "a stream does nothing until it is polled"]
+pub struct Events {
+    unstarted: Option<Follower>,
+    started: BoxStream<'static, Result<Event, Error>>,
+}
+
+impl Events {
+    /// Resumes from an [`Event::Cursor`].
+    pub fn since(self, cursor: SeenMarker) -> Self {
+        self.with(|follower| follower.request.last_event_id = Some(cursor))
+    }
+
+    /// For a list of partitions: an expired cursor brings only the changed items and [`Event::Prune`]s, and no reset.
+    pub fn prune(self) -> Self {
+        self.with(|follower| follower.request.prune = true)
+    }
+
+    /// Calls `callback` with each error that the stream retries.
+    pub fn on_interruption(self, callback: impl FnMut(&Error) + Send + 'static) -> Self {
+        self.with(|follower| follower.on_interruption = Box::new(callback))
+    }
+
+    fn with(mut self, set: impl FnOnce(&mut Follower)) -> Self {
+        if let Some(follower) = &mut self.unstarted {
+            set(follower);
+        }
+        self
+    }
+}
+
+impl Stream for Events {
+    type Item = Result<Event, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if let Some(follower) = self.unstarted.take() {
+            let next = |mut follower: Follower| async move { Ok(Some((follower.next().await?, follower))) };
+            self.started = stream::try_unfold(follower, next).boxed();
+        }
+        self.started.poll_next_unpin(cx)
+    }
+}
+
+impl std::fmt::Debug for Events {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Events").finish_non_exhaustive()
+    }
 }
 
 impl Bucket {
@@ -54,35 +149,33 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch_partitions(
-        &self,
-        partition_keys: impl IntoIterator<Item = impl Into<String>>,
-    ) -> BoxStream<'static, Result<Event, Error>> {
+    pub fn watch_partitions(&self, partition_keys: impl IntoIterator<Item = impl Into<String>>) -> Events {
         let partitions = Some(partition_keys.into_iter().map(Into::into).collect());
         self.events(WireWatch { partitions, ..WireWatch::default() })
     }
 
     /// Like [`watch_partitions`](Self::watch_partitions), for all partitions whose keys begin with `prefix`. The stream
     /// fails with [`Error::InvalidArgument`] if that is empty.
-    pub fn watch_prefix(&self, prefix: impl Into<String>) -> BoxStream<'static, Result<Event, Error>> {
+    pub fn watch_prefix(&self, prefix: impl Into<String>) -> Events {
         self.events(WireWatch { prefix: Some(prefix.into()), ..WireWatch::default() })
     }
 
     /// Like [`watch_partitions`](Self::watch_partitions), for the whole bucket.
-    pub fn watch_all_partitions(&self) -> BoxStream<'static, Result<Event, Error>> {
+    pub fn watch_all_partitions(&self) -> Events {
         self.events(WireWatch::default())
     }
 
-    fn events(&self, request: WireWatch) -> BoxStream<'static, Result<Event, Error>> {
+    fn events(&self, request: WireWatch) -> Events {
         let follower = Follower {
             bucket: self.clone(),
             request,
             connection: None,
             is_established: false,
             failures_in_a_row: 0,
+            owed_cursor: None,
+            on_interruption: Box::new(|_| {}),
         };
-        let next = |mut follower: Follower| async move { Ok(Some((follower.next().await?, follower))) };
-        stream::try_unfold(follower, next).boxed()
+        Events { unstarted: Some(follower), started: stream::empty().boxed() }
     }
 }
 
@@ -94,6 +187,9 @@ struct Follower {
     /// Whether any event has arrived. Before that, a failure may mean a wrong address, and attempts are limited.
     is_established: bool,
     failures_in_a_row: u32,
+    /// The id of the last event, until it is reported.
+    owed_cursor: Option<SeenMarker>,
+    on_interruption: ErrorCallback,
 }
 
 /// An open stream of events.
@@ -129,6 +225,9 @@ impl Follower {
     async fn next(&mut self) -> Result<Event, Error> {
         let mut throttle = Throttle::within(Duration::MAX);
         loop {
+            if let Some(cursor) = self.owed_cursor.take() {
+                return Ok(Event::Cursor(cursor));
+            }
             let error = match self.receive().await {
                 Ok(Some(event)) => return Ok(event),
                 Ok(None) => continue,
@@ -143,6 +242,7 @@ impl Follower {
             {
                 return Err(error);
             }
+            (self.on_interruption)(&error);
             sleep(policy.pause(self.failures_in_a_row, rand::random())).await;
         }
     }
@@ -178,11 +278,13 @@ impl Follower {
         }
         let event = parse(&raw)?;
         self.is_established = true;
-        if event == Some(Event::Ready) {
+        let has_advanced = raw.id.is_some() && matches!(event, Some(Event::Item { .. } | Event::Prune(_)));
+        if has_advanced || event == Some(Event::Ready) {
             self.failures_in_a_row = 0;
         }
         if let Some(id) = raw.id {
-            self.request.last_event_id = Some(id).filter(|id| !id.is_empty());
+            self.request.last_event_id = Some(id.into());
+            self.owed_cursor.clone_from(&self.request.last_event_id);
         }
         Ok(event)
     }
@@ -198,6 +300,15 @@ struct WireItem {
 #[derive(Deserialize)]
 struct WireReset {
     pk: Option<String>,
+    reason: ResetReason,
+}
+
+#[derive(Deserialize)]
+struct WirePrune {
+    pk: String,
+    after: Option<String>,
+    upto: Option<String>,
+    keep: String,
 }
 
 /// `None` for an event that only carries an id, and for one that a later server adds.
@@ -207,7 +318,16 @@ fn parse(raw: &RawEvent) -> Result<Option<Event>, InvalidResponse> {
             let WireItem { pk, entry } = serde_json::from_slice(&raw.data)?;
             Some(Event::Item { partition_key: pk, entry: entry.try_into()? })
         }
-        "reset" => Some(Event::Reset { partition_key: serde_json::from_slice::<WireReset>(&raw.data)?.pk }),
+        "reset" => {
+            let WireReset { pk, reason } = serde_json::from_slice(&raw.data)?;
+            Some(Event::Reset { partition_key: pk, reason })
+        }
+        "prune" => {
+            let WirePrune { pk, after, upto, keep } = serde_json::from_slice(&raw.data)?;
+            let keep = STANDARD.decode(keep).map_err(<serde_json::Error as serde::de::Error>::custom)?;
+            let keep = keep.as_chunks().0.iter().map(|hash| u64::from_be_bytes(*hash)).collect();
+            Some(Event::Prune(Prune { partition_key: pk, after, upto, keep }))
+        }
         "ready" => Some(Event::Ready),
         _ => None,
     })

@@ -162,7 +162,7 @@ pub use delegation::{Delegation, Scope, TemporaryCredentials};
 pub use error::{
     Error, ErrorClass, FailedCondition, FailureReason, InvalidArgument, InvalidResponse, RemoteError, Source,
 };
-pub use events::Event;
+pub use events::{Event, Events, Prune, ResetReason};
 pub use expiry::Expiry;
 pub use http_client::HttpClient;
 pub use item::{Entry, IntoData, Item, Value};

@@ -4,6 +4,7 @@ use crate::range::bound_methods;
 use serde::{Deserialize, Serialize};
 
 use crate::error::InvalidResponse;
+use crate::events::ResetReason;
 use crate::item::{Entry, WireEntry};
 use crate::token::SeenMarker;
 
@@ -41,10 +42,8 @@ pub struct Changes {
     pub items: Vec<Entry>,
     /// Pass it to the next poll to get only later changes.
     pub marker: SeenMarker,
-    /// Whether `items` is the complete content of the range instead of its changes. Any item that is not listed then no
-    /// longer exists. This is true at the start of a watch without a marker, and when a marker has expired because the
-    /// server collected tombstones.
-    pub is_whole: bool,
+    /// Set if `items` is the complete content of the range instead of its changes.
+    pub reset: Option<ResetReason>,
 }
 
 /// The body of a PollRange request.
@@ -70,7 +69,7 @@ struct WireChanges {
 pub(crate) fn parse(body: &[u8], is_whole: bool) -> Result<Changes, InvalidResponse> {
     let changes: WireChanges = serde_json::from_slice(body)?;
     let items = changes.items.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
-    Ok(Changes { items, marker: changes.seen_marker, is_whole })
+    Ok(Changes { items, marker: changes.seen_marker, reset: is_whole.then_some(ResetReason::New) })
 }
 
 #[cfg(test)]

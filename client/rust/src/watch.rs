@@ -11,6 +11,7 @@ use tokio::time::Sleep;
 
 use crate::bucket::Bucket;
 use crate::error::Error;
+use crate::events::ResetReason;
 use crate::limits;
 use crate::poll::{Changes, PollRange};
 use crate::retry::RetryPolicy;
@@ -20,6 +21,8 @@ use crate::token::SeenMarker;
 #[derive(Debug)]
 struct WatchCore {
     seen: Option<SeenMarker>,
+    /// Why there is no marker.
+    reason: ResetReason,
     /// Whether any poll has succeeded. Before that, a failure may mean a wrong address or key, and ends the watch.
     is_established: bool,
     failures_in_a_row: u32,
@@ -37,7 +40,7 @@ enum WatchStep {
 
 impl WatchCore {
     fn new(seen: Option<SeenMarker>) -> Self {
-        Self { seen, is_established: false, failures_in_a_row: 0 }
+        Self { seen, reason: ResetReason::New, is_established: false, failures_in_a_row: 0 }
     }
 
     /// Decides after a poll. `jitter` is drawn from 0…1.
@@ -53,11 +56,11 @@ impl WatchCore {
                 self.failures_in_a_row = 0;
                 let Some(changes) = changes else { return WatchStep::PollAgain };
                 self.seen = Some(changes.marker.clone());
-                WatchStep::Yield(changes)
+                WatchStep::Yield(Changes { reset: changes.reset.and(Some(self.reason)), ..changes })
             }
-            // The server has collected tombstones that this watch has not seen. Only the whole content reveals which
-            // items are gone.
-            Err(error) if self.seen.is_some() && matches!(error, Error::MarkerExpired(_)) => {
+            Err(error @ (Error::MarkerExpired(_) | Error::MarkerLost(_))) if self.seen.is_some() => {
+                let is_lost = matches!(error, Error::MarkerLost(_));
+                self.reason = if is_lost { ResetReason::Lost } else { ResetReason::Expired };
                 self.seen = None;
                 WatchStep::PollAgain
             }
@@ -73,7 +76,7 @@ impl WatchCore {
     }
 }
 
-type ErrorCallback = Box<dyn FnMut(&Error) + Send>;
+pub(crate) type ErrorCallback = Box<dyn FnMut(&Error) + Send>;
 
 enum StreamState {
     Idle,
@@ -205,7 +208,7 @@ impl Bucket {
     /// The stream resumes automatically after lost connections and server restarts. An item may be delivered twice, but
     /// its latest state is always delivered. A program that stores the [marker](Changes::marker) can also resume after
     /// its own restart, with [`since`](Watch::since). If the marker is older than a day (the server's default), the
-    /// watch starts over and sets [`Changes::is_whole`]. The stream ends only on a permanent error, or if the very
+    /// watch starts over and sets [`Changes::reset`]. The stream ends only on a permanent error, or if the very
     /// first poll fails.
     ///
     /// ```no_run
@@ -239,7 +242,7 @@ mod tests {
     use crate::error::RemoteError;
 
     fn changes(marker: &str) -> Changes {
-        Changes { items: Vec::new(), marker: marker.into(), is_whole: false }
+        Changes { items: Vec::new(), marker: marker.into(), reset: None }
     }
 
     fn step(progress: &mut WatchCore, polled: Result<Option<Changes>, Error>) -> WatchStep {
@@ -292,6 +295,9 @@ mod tests {
         assert!(matches!(step(&mut progress, Err(expired())), WatchStep::PollAgain));
         assert_eq!(progress.seen, None);
         assert!(matches!(step(&mut progress, Err(expired())), WatchStep::End(_)), "there was no marker");
+        let whole = Changes { reset: Some(ResetReason::New), ..changes("1") };
+        let next = step(&mut progress, Ok(Some(whole)));
+        assert!(matches!(next, WatchStep::Yield(Changes { reset: Some(ResetReason::Expired), .. })));
     }
 
     #[test]

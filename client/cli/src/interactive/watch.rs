@@ -5,9 +5,11 @@ use crate::filter::Span;
 use crate::output::{Cell, Column, Format, Line, Out, Row, Table, key, text};
 use crate::session::Session;
 use clap::Args;
-use futures_util::TryStreamExt;
-use k2v_client::{Error, SeenMarker, Watch as Changes};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use k2v_client::{Bucket, Changes, Error, Event as Received, ResetReason, SeenMarker};
 use serde::Serialize;
+use serde_json::json;
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
 
@@ -18,7 +20,8 @@ use std::process::{Command, Stdio};
 /// changes. `-o` overrides the format.
 ///
 /// The watch resumes after lost connections and server restarts. A change may then come twice, but none is missed. It
-/// ends only on a permanent error.
+/// ends only on a permanent error. If it has to start over, {"event":"reset","reason":…} precedes a new snapshot. With
+/// "expired", what the snapshot lacks was deleted. With "lost", the store may have lost it, as by a restore.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
     /// The partition key
@@ -37,12 +40,6 @@ pub(crate) struct Watch {
     markers: bool,
 }
 
-#[derive(Serialize)]
-struct SeenLine<'a> {
-    event: &'static str,
-    marker: &'a str,
-}
-
 const COLUMNS: &[Column] =
     &[Column::text("EVENT"), Column::key("SORT KEY"), Column::number("SIZE"), Column::text("VALUE")];
 
@@ -54,49 +51,79 @@ impl Watch {
         let mut printer = self.printer(&session.out)?;
         let bucket = session.bucket()?;
         let terminal = session.terminal;
-        let mut watch = self.narrow(bucket.watch(&self.pk)).on_interruption(move |error| {
-            terminal.remark(&format!("interrupted ({error}); trying again"));
-        });
-        let is_continued = self.since.is_some();
-        if let Some(marker) = self.since {
-            watch = watch.since(marker);
-        }
-        let mut has_begun = is_continued;
-        while let Some(changes) = watch.try_next().await.map_err(|error| explain(error, is_continued))? {
-            if changes.is_whole && std::mem::replace(&mut has_begun, true) {
-                terminal.remark("the marker has expired: the following items are the complete content");
-            }
-            let event = if changes.is_whole { "snapshot" } else { "change" };
-            for entry in changes.items {
-                let event = Event { event, line: Line::new(&self.pk, entry) };
-                if let Some(command) = &self.exec {
-                    let done = tokio::task::block_in_place(|| run(command, &event));
-                    if let Err(failure) = done {
-                        terminal.error(&failure.to_string());
+        let remark = move |error: &Error| terminal.remark(&format!("interrupted ({error}); trying again"));
+        let mut events = self.events(&bucket, remark).await;
+        let mut event = "change";
+        while let Some(received) =
+            events.try_next().await.map_err(|error| explain(error, self.since.is_some()))?
+        {
+            match received {
+                Received::Reset { reason, .. } => {
+                    event = "snapshot";
+                    let reason = match reason {
+                        ResetReason::New => continue,
+                        ResetReason::Expired => "expired",
+                        ResetReason::Lost => "lost",
+                    };
+                    terminal.remark(&format!(
+                        "starting over ({reason}): the following items are the complete content"
+                    ));
+                    if matches!(printer, Printer::Lines) {
+                        session.out.json_line(&json!({ "event": "reset", "reason": reason }))?;
                     }
                 }
-                printer.print(&mut session.out, &event)?;
+                Received::Item { entry, .. } => {
+                    let event = Event { event, line: Line::new(&self.pk, entry) };
+                    if let Some(command) = &self.exec
+                        && let Err(failure) = tokio::task::block_in_place(|| run(command, &event))
+                    {
+                        terminal.error(&failure.to_string());
+                    }
+                    printer.print(&mut session.out, &event)?;
+                }
+                Received::Ready => event = "change",
+                // A later watch could not tell a part of the snapshot from a change.
+                Received::Cursor(marker) if event == "change" => {
+                    if self.markers {
+                        session.out.json_line(&json!({ "event": "seen", "marker": marker }))?;
+                    }
+                    printer.flush(&mut session.out)?;
+                }
+                Received::Cursor(_) | Received::Prune(_) => {}
             }
-            if self.markers {
-                session.out.json_line(&SeenLine { event: "seen", marker: changes.marker.as_str() })?;
-            }
-            printer.flush(&mut session.out)?;
         }
         Ok(())
     }
 
-    fn narrow(&self, mut watch: Changes) -> Changes {
+    /// The server's events, which also resume a listing. Polls serve a part of a partition, and Garage.
+    async fn events(
+        &self,
+        bucket: &Bucket,
+        remark: impl FnMut(&Error) + Copy + Send + 'static,
+    ) -> BoxStream<'static, Result<Received, Error>> {
+        let mut events = bucket.watch_partitions([&self.pk]).on_interruption(remark);
+        let mut polls = bucket.watch(&self.pk).on_interruption(remark);
+        if let Some(marker) = &self.since {
+            events = events.since(marker.clone());
+            polls = polls.since(marker.clone());
+        }
         let Span { prefix, start, end } = self.span.clone();
-        if let Some(prefix) = prefix {
-            watch = watch.prefix(prefix);
+        if prefix.is_none() && start.is_none() && end.is_none() {
+            let first = events.next().await;
+            if !matches!(first, Some(Err(Error::Unsupported | Error::AccessDenied(_)))) {
+                return stream::iter(first).chain(events).boxed();
+            }
         }
-        if let Some(start) = start {
-            watch = watch.start(start);
-        }
-        if let Some(end) = end {
-            watch = watch.end(end);
-        }
-        watch
+        polls = prefix.into_iter().fold(polls, k2v_client::Watch::prefix);
+        polls = start.into_iter().fold(polls, k2v_client::Watch::start);
+        polls = end.into_iter().fold(polls, k2v_client::Watch::end);
+        let as_events = |Changes { items, marker, reset }| {
+            let reset = reset.map(|reason| Received::Reset { partition_key: None, reason });
+            let items = items.into_iter().map(|entry| Received::Item { partition_key: String::new(), entry });
+            let events = reset.into_iter().chain(items).chain([Received::Ready, Received::Cursor(marker)]);
+            stream::iter(events.map(Ok))
+        };
+        polls.map_ok(as_events).try_flatten().boxed()
     }
 
     fn printer(&self, out: &Out) -> Result<Printer, Failure> {

@@ -16,7 +16,20 @@ from ._errors import (
     SlowDown,
     Unavailable,
 )
-from ._items import Change, Content, Item, ItemChanged, PartitionInfo, Ready, Reset, Value, Version, Write
+from ._items import (
+    Change,
+    Content,
+    CursorMoved,
+    Item,
+    ItemChanged,
+    PartitionInfo,
+    Prune,
+    Ready,
+    Reset,
+    Value,
+    Version,
+    Write,
+)
 from ._queue import QueueStats
 from ._rate_limit import Verdict
 from ._signing import Credentials
@@ -37,6 +50,7 @@ __all__ = [
     "Conflict",
     "Content",
     "Credentials",
+    "CursorMoved",
     "Delete",
     "Denied",
     "FailedCondition",
@@ -54,6 +68,7 @@ __all__ = [
     "Partition",
     "PartitionInfo",
     "PreconditionFailed",
+    "Prune",
     "Queue",
     "QueueStats",
     "RateLimit",

@@ -193,6 +193,7 @@ def watch(
     prefix: str | Omitted = OMITTED,
     all_partitions: bool = False,
     since: str | None = None,
+    prune: bool = False,
     on_interruption: Callable[[K2VError], object] | None = None,
 ) -> Stream[Change]:
     """Streams the content of up to 64 partitions, of those with a `prefix`, or of all, then every change.
@@ -200,6 +201,8 @@ def watch(
     A `Reset` comes first, then an `ItemChanged` for each item, then `Ready`. After a lost connection the watch calls
     `on_interruption`, and resumes through the next endpoint. It may repeat an item and skip states in between, but
     always delivers the latest. It raises an error only if that is permanent, or if it never connected.
+
+    With `prune` and a list of partitions, an expired cursor brings only the changed items and `Prune`s, and no `Reset`.
     """
     arguments.check("all_partitions", all_partitions, bool)
     if (partitions is not OMITTED) + (prefix is not OMITTED) + all_partitions != 1:
@@ -213,7 +216,7 @@ def watch(
         ]
         if not scope["partitions"]:
             raise InvalidRequest("the list of partitions to watch must not be empty")
-    return follow(self._caller, scope, since, on_interruption)
+    return follow(self._caller, scope, since, prune, on_interruption)
 
 
 def _parse_url(url: str) -> tuple[str, str, Credentials, str]:

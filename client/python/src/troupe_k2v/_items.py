@@ -112,11 +112,45 @@ class ItemChanged:
 
 @dataclass(frozen=True)
 class Reset:
-    """Drop your copy of this partition, or of all if the key is `None`. Its present items follow."""
+    """The present items of this partition follow, or of all if the key is `None`, and then `Ready`."""
 
     partition_key: str | None
+    reason: Literal["new", "expired", "lost"]
+    """`"new"`: there was no cursor. `"expired"`: what the listing lacks was deleted. `"lost"`: the store may have lost
+    writes, as by a restore, so your copy may be the last of what the listing lacks.
+    """
     cursor: str | None
     kind: Literal["reset"] = "reset"
+
+
+@dataclass(frozen=True)
+class Prune:
+    """Tells which items of one range of sort keys were deleted. It comes only to a watch with `prune=True`."""
+
+    partition_key: str
+    _after: str | None
+    _upto: str | None
+    _keep: frozenset[int] = field(repr=False)
+    cursor: str | None
+    kind: Literal["prune"] = "prune"
+
+    def is_deleted(self, sort_key: str) -> bool:
+        """Whether the key is in the range, and its item does not exist. Ask for each item that you hold."""
+        # Code points and UTF-8 bytes have the same order.
+        if (self._after is not None and sort_key <= self._after) or (self._upto is not None and sort_key > self._upto):
+            return False
+        fnv1a = 0xCBF29CE484222325
+        for byte in encode_text(sort_key):
+            fnv1a = (fnv1a ^ byte) * 0x100000001B3 % 2**64
+        return fnv1a not in self._keep
+
+
+@dataclass(frozen=True)
+class CursorMoved:
+    """Only the cursor has changed. Store it like any other: an older one expires sooner, and repeats more."""
+
+    cursor: str | None
+    kind: Literal["cursor"] = "cursor"
 
 
 @dataclass(frozen=True)
@@ -127,7 +161,7 @@ class Ready:
     kind: Literal["ready"] = "ready"
 
 
-Change: TypeAlias = ItemChanged | Reset | Ready
+Change: TypeAlias = ItemChanged | Reset | Prune | Ready | CursorMoved
 """What a watch yields. Pass the `cursor` of the last change that you handled as `since` to continue from it."""
 
 

@@ -401,10 +401,14 @@ def key_pager(
 
 
 def watch(
-    self: BasePartition, *, since: str | None = None, on_interruption: Callable[[K2VError], object] | None = None
+    self: BasePartition,
+    *,
+    since: str | None = None,
+    prune: bool = False,
+    on_interruption: Callable[[K2VError], object] | None = None,
 ) -> Stream[Change]:
     """Streams the partition's content, then every change. See the bucket's `watch`."""
-    return follow(self._caller, {"partitions": [self.key]}, since, on_interruption)
+    return follow(self._caller, {"partitions": [self.key]}, since, prune, on_interruption)
 
 
 def _result(value: object) -> bytes | Delete:

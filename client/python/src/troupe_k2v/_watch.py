@@ -1,5 +1,6 @@
 """Follows the server's event stream, across lost connections and nodes."""
 
+import base64
 import json
 import math
 from collections.abc import Callable, Iterator, Mapping
@@ -10,7 +11,7 @@ from . import _wire as wire
 from ._calls import Call, Caller, Safety, Throttle, backoff, in_answer, is_transient, parsing
 from ._effects import Emit, Stream
 from ._errors import K2VError, SlowDown, Unavailable
-from ._items import Change, ItemChanged, Ready, Reset
+from ._items import Change, CursorMoved, ItemChanged, Prune, Ready, Reset
 from ._signals import reraise_if_from_handler
 
 
@@ -24,17 +25,19 @@ class EventParser:
         self._data = bytearray()
 
     def feed(self, chunk: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The name and the data of each event that `chunk` completes."""
+        """The name and the data of each event that `chunk` completes. Both are empty for an id that stands alone."""
         *ends, rest = chunk.split(b"\n")
         for end in ends:
             line, self._line = bytes(self._line + end).removesuffix(b"\r"), bytearray()
             field, _, value = line.partition(b":")
             value = value.removeprefix(b" ")
             if not line:
-                name, data = self._name, bytes(self._data)
+                name, data, has_moved = self._name, bytes(self._data), self._id != self.cursor
                 self.cursor, self._name, self._data = self._id, b"", bytearray()
                 if data:
                     yield name, data
+                elif has_moved:
+                    yield b"", b""
             elif field == b"event":
                 self._name = value
             elif field == b"data":
@@ -50,16 +53,18 @@ def follow(
     caller: Caller,
     scope: Mapping[str, object],
     cursor: str | None,
+    prune: bool,
     on_interruption: Callable[[K2VError], object] | None,
 ) -> Stream[Change]:
     if cursor is not None:
         arguments.check("since", cursor, str)
+    arguments.check("prune", prune, bool)
     if on_interruption is not None:
         arguments.function("on_interruption", on_interruption)
     is_established, failures = False, 0
     while True:
         # A cursor grows with the number of partitions, and would not fit into the URLs that proxies accept.
-        body = wire.body(wire.given(**scope, lastEventId=cursor or None))
+        body = wire.body(wire.given(**scope, lastEventId=cursor or None, prune=prune or None))
         call = Call(
             "POST",
             Safety.READ,
@@ -78,7 +83,9 @@ def follow(
                     for name, data in parser.feed(chunk):
                         with parsing(call, headers):
                             change = _change(name, data, parser.cursor)
-                        if isinstance(change, Ready):
+                        has_advanced = isinstance(change, ItemChanged | Prune) and parser.cursor != cursor
+                        cursor = parser.cursor
+                        if has_advanced or isinstance(change, Ready):
                             failures = 0
                         if change:
                             yield Emit(change)
@@ -108,11 +115,17 @@ def _change(name: bytes, data: bytes, cursor: str | None) -> Change | None:
         entry = json.loads(data)
         return ItemChanged(wire.listed_item(entry["pk"], entry), cursor)
     if name == b"reset":
-        return Reset(json.loads(data)["pk"], cursor)
+        body = json.loads(data)
+        return Reset(body["pk"], body["reason"] if body.get("reason") in ("new", "expired") else "lost", cursor)
+    if name == b"prune":
+        body = json.loads(data)
+        keep = base64.b64decode(body["keep"], validate=True)
+        hashes = frozenset(int.from_bytes(keep[at : at + 8], "big") for at in range(0, len(keep), 8))
+        return Prune(body["pk"], body["after"], body["upto"], hashes, cursor)
     if name == b"ready":
         return Ready(cursor)
     if name == b"error":
         # If the cause lasts, the next connection is refused with a status, which gives the error its class.
         body = json.loads(data)
         raise Unavailable(f"the node ended the stream: {body['message']}", code=body["code"])
-    return None
+    return None if data else CursorMoved(cursor)
