@@ -134,16 +134,25 @@ async fn a_watch_shows_the_content_then_each_change() {
     let bucket = bucket(&node);
     let pk = unique("watched");
     bucket.insert_item(&pk, "a1", "v", None).await.unwrap();
-    let mut watch = bucket.watch(&pk).prefix("a");
-    let content = watch.try_next().await.unwrap().unwrap();
-    assert_eq!(content.items[0].sort_key, "a1");
+    let open = || bucket.watch(&pk, k2v_client::PollRange::all().prefix("a"));
+    let next = async |watch: &mut k2v_client::Events| {
+        let mut keys = Vec::new();
+        loop {
+            match watch.try_next().await.unwrap().unwrap() {
+                k2v_client::Event::Cursor(cursor) => return (keys, cursor),
+                k2v_client::Event::Item { entry, .. } => keys.push(entry.sort_key),
+                k2v_client::Event::Reset { .. } | k2v_client::Event::Prune(_) | k2v_client::Event::Ready => {}
+            }
+        }
+    };
+    let mut watch = open();
+    let (content, cursor) = next(&mut watch).await;
+    assert_eq!(content, ["a1"]);
 
     bucket.insert_item(&pk, "b1", "outside", None).await.unwrap();
     bucket.insert_item(&pk, "a2", "v", None).await.unwrap();
-    let change = watch.try_next().await.unwrap().unwrap();
-    assert_eq!(change.items.iter().map(|entry| entry.sort_key.as_str()).collect::<Vec<_>>(), ["a2"]);
-    let mut resumed = bucket.watch(&pk).prefix("a").since(content.marker);
-    assert_eq!(resumed.try_next().await.unwrap().unwrap().items, change.items);
+    assert_eq!(next(&mut watch).await.0, ["a2"]);
+    assert_eq!(next(&mut open().since(cursor)).await.0, ["a2"]);
 }
 
 #[tokio::test]

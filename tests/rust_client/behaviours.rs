@@ -545,17 +545,12 @@ async fn listings_stream_across_pages(partition: &Partition, bucket: &Bucket) {
 async fn watch_yields_content_then_changes(partition: &Partition) {
     partition.set("old", "v").await.unwrap();
     let mut watch = partition.watch();
-    let content = watch.try_next().await.unwrap().unwrap();
-    assert!(
-        content.reset == Some(ResetReason::New)
-            && content.items.len() == 1
-            && content.items[0].sort_key == "old"
-    );
+    until_seen(&mut watch, &[&format!("{} old", partition.key())]).await;
     for (sk, write) in [("new", Op::set("new", "v")), ("old", Op::delete("old"))] {
         let etag = partition.transact(&[write]).await.unwrap().remove(0).etag;
         // An item may be delivered twice.
-        let is_it = |entry: &k2v_client::Entry| entry.sort_key == sk && entry.item.etag == etag;
-        while !watch.try_next().await.unwrap().unwrap().items.iter().any(is_it) {}
+        let is_it = |event| matches!(event, Event::Item { entry, .. } if entry.sort_key == sk && entry.item.etag == etag);
+        while !is_it(watch.try_next().await.unwrap().unwrap()) {}
     }
 }
 
@@ -1150,16 +1145,13 @@ async fn calls_survive_a_killed_node(partition: &Partition, mut half_way: HalfWa
 }
 
 async fn watch_survives_a_killed_node(partition: &Partition, bucket: &Bucket, mut half_way: HalfWay) {
-    let mut watch = partition.watch();
+    let mut watch = bucket.watch(partition.key(), k2v_client::PollRange::all());
     let mut events = bucket.watch_partitions([partition.key()]);
     watch.try_next().await.unwrap();
     while events.try_next().await.unwrap() != Some(Event::Ready) {}
     partition.set("before", "v").await.unwrap();
     half_way.kill().await;
     partition.set("after", "v").await.unwrap();
-    let mut seen = BTreeSet::new();
-    while seen.len() < 2 {
-        seen.extend(watch.try_next().await.unwrap().unwrap().items.into_iter().map(|entry| entry.sort_key));
-    }
+    until_seen(&mut watch, &["watched before", "watched after"]).await;
     until_seen(&mut events, &["watched before", "watched after"]).await;
 }

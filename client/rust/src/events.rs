@@ -1,13 +1,13 @@
-//! Follows several partitions, or a whole bucket, on one connection of server-sent events.
+//! Follows several partitions, or a whole bucket, on one connection of server-sent events, or a range by polls.
 
 use crate::bucket::Bucket;
 use crate::call::{Call, PROBE_KEY, WireWatch};
 use crate::error::{Error, InvalidResponse};
 use crate::http_client::HttpClient;
 use crate::item::{Entry, WireEntry};
+use crate::poll::{Changes, PollRange};
 use crate::throttle::Throttle;
 use crate::token::SeenMarker;
-use crate::watch::ErrorCallback;
 use crate::{limits, trace};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +17,7 @@ use futures_util::{Stream, StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde::Deserialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -131,6 +131,12 @@ impl std::fmt::Debug for Events {
 }
 
 impl Bucket {
+    /// Like [`watch_partitions`](Self::watch_partitions), for a range of one partition, and with any K2V server. It polls,
+    /// so a listing includes tombstones, and begins again if it is interrupted.
+    pub fn watch(&self, pk: impl Into<String>, range: PollRange) -> Events {
+        self.events(WireWatch::default()).with(|follower| follower.polled = Some((pk.into(), range)))
+    }
+
     /// Watches these partitions on one connection: first their content, then every change. It needs a Troupe server.
     ///
     /// The stream resumes after lost connections, also through another node, and misses no change. It ends only on a
@@ -172,7 +178,9 @@ impl Bucket {
             connection: None,
             is_established: false,
             failures_in_a_row: 0,
-            owed_cursor: None,
+            polled: None,
+            reason: ResetReason::New,
+            owed: VecDeque::new(),
             on_interruption: Box::new(|_| {}),
         };
         Events { unstarted: Some(follower), started: stream::empty().boxed() }
@@ -187,9 +195,13 @@ struct Follower {
     /// Whether any event has arrived. Before that, a failure may mean a wrong address, and attempts are limited.
     is_established: bool,
     failures_in_a_row: u32,
-    /// The id of the last event, until it is reported.
-    owed_cursor: Option<SeenMarker>,
-    on_interruption: ErrorCallback,
+    /// What is polled, instead of a connection.
+    polled: Option<(String, PollRange)>,
+    /// Why a poll has no marker.
+    reason: ResetReason,
+    /// Events that were received and not yet returned.
+    owed: VecDeque<Event>,
+    on_interruption: Box<dyn FnMut(&Error) + Send>,
 }
 
 /// An open stream of events.
@@ -225,21 +237,24 @@ impl Follower {
     async fn next(&mut self) -> Result<Event, Error> {
         let mut throttle = Throttle::within(Duration::MAX);
         loop {
-            if let Some(cursor) = self.owed_cursor.take() {
-                return Ok(Event::Cursor(cursor));
+            if let Some(event) = self.owed.pop_front() {
+                return Ok(event);
             }
-            let error = match self.receive().await {
-                Ok(Some(event)) => return Ok(event),
-                Ok(None) => continue,
-                Err(error) => error,
+            let received = match self.polled.clone() {
+                Some((pk, range)) => self.poll(pk, &range).await,
+                None => self.receive().await,
             };
+            let Err(error) = received else { continue };
             let error = error.in_answer(self.connection.take().and_then(|lost| lost.request_id));
+            if matches!(error, Error::SlowDown(_)) {
+                (self.on_interruption)(&error);
+            }
             let Err(error) = throttle.wait_out(error, Duration::ZERO).await else { continue };
             self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
             let policy = self.bucket.client.retry_policy();
-            if !error.is_transient()
-                || (!self.is_established && self.failures_in_a_row >= policy.attempts_max)
-            {
+            // A poll has made its attempts already.
+            let is_exhausted = self.polled.is_some() || self.failures_in_a_row >= policy.attempts_max;
+            if !error.is_transient() || (!self.is_established && is_exhausted) {
                 return Err(error);
             }
             (self.on_interruption)(&error);
@@ -247,12 +262,37 @@ impl Follower {
         }
     }
 
+    async fn poll(&mut self, pk: String, range: &PollRange) -> Result<(), Error> {
+        let seen = &mut self.request.last_event_id;
+        let changes =
+            match self.bucket.poll_range(&pk, range, seen.as_ref(), Some(limits::WATCH_POLL_TIMEOUT)).await {
+                Err(error @ (Error::MarkerExpired(_) | Error::MarkerLost(_))) if seen.is_some() => {
+                    let is_lost = matches!(error, Error::MarkerLost(_));
+                    self.reason = if is_lost { ResetReason::Lost } else { ResetReason::Expired };
+                    *seen = None;
+                    return Ok(());
+                }
+                changes => changes?,
+            };
+        let is_first = !std::mem::replace(&mut self.is_established, true);
+        self.failures_in_a_row = 0;
+        let Some(Changes { items, marker, is_whole }) = changes else {
+            self.owed.extend(is_first.then_some(Event::Ready));
+            return Ok(());
+        };
+        self.owed.extend(is_whole.then_some(Event::Reset { partition_key: None, reason: self.reason }));
+        self.owed.extend(items.into_iter().map(|entry| Event::Item { partition_key: pk.clone(), entry }));
+        self.owed.extend((is_whole || is_first).then_some(Event::Ready));
+        self.owed.push_back(Event::Cursor(seen.insert(marker).clone()));
+        Ok(())
+    }
+
     /// Does one step: connects, reads a chunk, or parses an event.
-    async fn receive(&mut self) -> Result<Option<Event>, Error> {
+    async fn receive(&mut self) -> Result<(), Error> {
         let client = &self.bucket.client;
         let Some(EventConnection { body, parser, .. }) = &mut self.connection else {
             self.connection = Some(EventConnection::open(&self.bucket, &self.request).await?);
-            return Ok(None);
+            return Ok(());
         };
         if let Some(raw) = parser.pop() {
             return self.on_event(raw);
@@ -268,10 +308,10 @@ impl Follower {
         if let Some(chunk) = frame.map_err(|error| Error::Disconnected(error.into(), None))?.data_ref() {
             parser.push(chunk);
         }
-        Ok(None)
+        Ok(())
     }
 
-    fn on_event(&mut self, raw: RawEvent) -> Result<Option<Event>, Error> {
+    fn on_event(&mut self, raw: RawEvent) -> Result<(), Error> {
         // The event has no status. If its cause is permanent, the next connection is refused with one.
         if raw.name == "error" {
             return Err(Error::Disconnected(String::from_utf8_lossy(&raw.data).trim().into(), None));
@@ -282,11 +322,11 @@ impl Follower {
         if has_advanced || event == Some(Event::Ready) {
             self.failures_in_a_row = 0;
         }
+        self.owed.extend(event);
         if let Some(id) = raw.id {
-            self.request.last_event_id = Some(id.into());
-            self.owed_cursor.clone_from(&self.request.last_event_id);
+            self.owed.push_back(Event::Cursor(self.request.last_event_id.insert(id.into()).clone()));
         }
-        Ok(event)
+        Ok(())
     }
 }
 

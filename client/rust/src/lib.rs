@@ -151,7 +151,6 @@ mod trace;
 mod transact;
 mod update;
 mod url;
-mod watch;
 mod write;
 
 pub use batch::{BatchDelete, BatchInsert, BatchRead, PartitionCounts};
@@ -182,7 +181,6 @@ pub use token::{CausalityToken, ETag, SeenMarker};
 pub use transact::Write;
 pub use update::{LastBy, Resolve, Resolver, Union, Update, to_json};
 pub use url::ConnectionUrl;
-pub use watch::Watch;
 pub use write::{Insert, Written};
 
 /// Compiles the examples in this package's README.

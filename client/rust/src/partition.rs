@@ -4,13 +4,13 @@ use crate::batch::{BatchDelete, BatchInsert};
 use crate::bucket::Bucket;
 use crate::call::Call;
 use crate::error::{Error, InvalidResponse};
+use crate::events::Events;
 use crate::item::{IntoData, Item};
 use crate::op::{Taken, WireTake};
 use crate::pages::Items;
 use crate::range::{KeyRange, check_bounds};
 use crate::throttle::Throttle;
 use crate::token::CausalityToken;
-use crate::watch::Watch;
 use crate::write::Insert;
 use crate::{limits, op};
 use futures_util::stream::BoxStream;
@@ -137,9 +137,9 @@ impl Partition {
         self.bucket.items(&self.key).range(range).keys()
     }
 
-    /// The content and then every change, with ETags, as a stream: see [`Bucket::watch`].
-    pub fn watch(&self) -> Watch {
-        self.bucket.watch(&self.key).etags()
+    /// The content and then every change: see [`Bucket::watch_partitions`].
+    pub fn watch(&self) -> Events {
+        self.bucket.watch_partitions([&self.key])
     }
 
     /// A URL at which any HTTP client can `GET` the item without credentials. Nothing is sent.

@@ -4,7 +4,6 @@ use crate::range::bound_methods;
 use serde::{Deserialize, Serialize};
 
 use crate::error::InvalidResponse;
-use crate::events::ResetReason;
 use crate::item::{Entry, WireEntry};
 use crate::token::SeenMarker;
 
@@ -42,8 +41,8 @@ pub struct Changes {
     pub items: Vec<Entry>,
     /// Pass it to the next poll to get only later changes.
     pub marker: SeenMarker,
-    /// Set if `items` is the complete content of the range instead of its changes.
-    pub reset: Option<ResetReason>,
+    /// Whether `items` is the complete content of the range instead of its changes, because the poll had no marker.
+    pub is_whole: bool,
 }
 
 /// The body of a PollRange request.
@@ -69,7 +68,7 @@ struct WireChanges {
 pub(crate) fn parse(body: &[u8], is_whole: bool) -> Result<Changes, InvalidResponse> {
     let changes: WireChanges = serde_json::from_slice(body)?;
     let items = changes.items.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
-    Ok(Changes { items, marker: changes.seen_marker, reset: is_whole.then_some(ResetReason::New) })
+    Ok(Changes { items, marker: changes.seen_marker, is_whole })
 }
 
 #[cfg(test)]

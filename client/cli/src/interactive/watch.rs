@@ -7,7 +7,7 @@ use crate::session::Session;
 use clap::Args;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use k2v_client::{Bucket, Changes, Error, Event as Received, ResetReason, SeenMarker};
+use k2v_client::{Bucket, Error, Event as Received, Events, PollRange, ResetReason, SeenMarker};
 use serde::Serialize;
 use serde_json::json;
 use std::io::{self, Write};
@@ -101,29 +101,18 @@ impl Watch {
         bucket: &Bucket,
         remark: impl FnMut(&Error) + Copy + Send + 'static,
     ) -> BoxStream<'static, Result<Received, Error>> {
-        let mut events = bucket.watch_partitions([&self.pk]).on_interruption(remark);
-        let mut polls = bucket.watch(&self.pk).on_interruption(remark);
-        if let Some(marker) = &self.since {
-            events = events.since(marker.clone());
-            polls = polls.since(marker.clone());
-        }
-        let Span { prefix, start, end } = self.span.clone();
-        if prefix.is_none() && start.is_none() && end.is_none() {
+        let open = |events: Events| {
+            self.since.clone().into_iter().fold(events, Events::since).on_interruption(remark)
+        };
+        if self.span.is_everything() {
+            let mut events = open(bucket.watch_partitions([&self.pk]));
             let first = events.next().await;
             if !matches!(first, Some(Err(Error::Unsupported | Error::AccessDenied(_)))) {
                 return stream::iter(first).chain(events).boxed();
             }
         }
-        polls = prefix.into_iter().fold(polls, k2v_client::Watch::prefix);
-        polls = start.into_iter().fold(polls, k2v_client::Watch::start);
-        polls = end.into_iter().fold(polls, k2v_client::Watch::end);
-        let as_events = |Changes { items, marker, reset }| {
-            let reset = reset.map(|reason| Received::Reset { partition_key: None, reason });
-            let items = items.into_iter().map(|entry| Received::Item { partition_key: String::new(), entry });
-            let events = reset.into_iter().chain(items).chain([Received::Ready, Received::Cursor(marker)]);
-            stream::iter(events.map(Ok))
-        };
-        polls.map_ok(as_events).try_flatten().boxed()
+        let Span { prefix, start, end } = self.span.clone();
+        open(bucket.watch(&self.pk, PollRange { prefix, start, end, etags: false })).boxed()
     }
 
     fn printer(&self, out: &Out) -> Result<Printer, Failure> {

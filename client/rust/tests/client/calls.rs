@@ -201,7 +201,7 @@ fn clients_and_streams_move_between_threads() {
     check_sync::<K2vClient>();
     check_send::<k2v_client::Items>();
     check_send::<k2v_client::Partitions>();
-    check_send::<k2v_client::Watch>();
+    check_send::<k2v_client::Events>();
     check_send::<Error>();
     check_sync::<Error>();
 }

@@ -4,12 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, TryStreamExt};
-use k2v_client::{Changes, Error, Value, Watch, limits};
+use k2v_client::{Changes, Error, Event, Events, PollRange, ResetReason, Value, limits};
 
 use crate::server::{Fault, Server};
 
-async fn next(watch: &mut Watch) -> Changes {
-    watch.try_next().await.unwrap().expect("a watch does not end")
+/// The events up to the next cursor.
+async fn next(watch: &mut Events) -> Changes {
+    let mut items = Vec::new();
+    let mut is_whole = false;
+    loop {
+        match watch.try_next().await.unwrap().expect("a watch does not end") {
+            Event::Item { entry, .. } => items.push(entry),
+            Event::Reset { .. } => is_whole = true,
+            Event::Cursor(marker) => return Changes { items, marker, is_whole },
+            Event::Prune(_) | Event::Ready => {}
+        }
+    }
 }
 
 fn keys(changes: &Changes) -> Vec<&str> {
@@ -22,7 +32,7 @@ async fn the_content_comes_first_then_each_change() {
     let bucket = server.bucket();
     bucket.insert_item("p", "a1", "v", None).await.unwrap();
     bucket.insert_item("p", "b1", "v", None).await.unwrap();
-    let mut watch = bucket.watch("p").prefix("a");
+    let mut watch = bucket.watch("p", PollRange::all().prefix("a"));
     assert_eq!(keys(&next(&mut watch).await), ["a1"]);
 
     let (changes, written) = tokio::join!(next(&mut watch), async {
@@ -37,8 +47,8 @@ async fn the_content_comes_first_then_each_change() {
 async fn a_watch_outlasts_polls_without_changes() {
     let server = Server::start().await;
     let bucket = server.bucket();
-    // Two polls of a second, which the test server treats as a millisecond, time out before the write.
-    let mut watch = bucket.watch("p").poll_timeout(std::time::Duration::from_secs(1));
+    // Two polls whose seconds the test server treats as milliseconds time out before the write.
+    let mut watch = bucket.watch("p", PollRange::all());
     next(&mut watch).await;
     let write = async {
         while server.arrived().len() < 4 {
@@ -56,9 +66,9 @@ async fn a_watch_resumes_where_another_one_stopped() {
     let server = Server::start().await;
     let bucket = server.bucket();
     bucket.insert_item("p", "one", "v", None).await.unwrap();
-    let marker = next(&mut bucket.watch("p")).await.marker;
+    let marker = next(&mut bucket.watch("p", PollRange::all())).await.marker;
     bucket.insert_item("p", "two", "v", None).await.unwrap();
-    assert_eq!(keys(&next(&mut bucket.watch("p").since(marker)).await), ["two"]);
+    assert_eq!(keys(&next(&mut bucket.watch("p", PollRange::all()).since(marker)).await), ["two"]);
 }
 
 #[tokio::test]
@@ -69,7 +79,7 @@ async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
     let bucket = server.bucket();
     let interruptions = Arc::new(Mutex::new(0));
     let heard = Arc::clone(&interruptions);
-    let mut watch = bucket.watch("p").on_interruption(move |_| *heard.lock().unwrap() += 1);
+    let mut watch = bucket.watch("p", PollRange::all()).on_interruption(move |_| *heard.lock().unwrap() += 1);
     next(&mut watch).await;
 
     let writes = async move {
@@ -113,8 +123,9 @@ async fn interruptions_are_reported_and_a_permanent_error_ends_the_watch() {
     let bucket = server.bucket();
     let errors = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&errors);
-    let mut watch =
-        bucket.watch("p").on_interruption(move |error| heard.lock().unwrap().push(error.to_string()));
+    let mut watch = bucket
+        .watch("p", PollRange::all())
+        .on_interruption(move |error| heard.lock().unwrap().push(error.to_string()));
     next(&mut watch).await;
     // One call with its retries, then the refusal.
     server.inject(&[Fault::Refuse(503, "ServiceUnavailable"); limits::ATTEMPTS_MAX as usize]);
@@ -128,6 +139,19 @@ async fn interruptions_are_reported_and_a_permanent_error_ends_the_watch() {
 async fn a_watch_that_never_began_does_not_wait_for_ever() {
     let server = Server::start().await;
     server.inject(&[Fault::Refuse(503, "ServiceUnavailable"); limits::ATTEMPTS_MAX as usize]);
-    let mut watch = server.bucket().watch("p");
+    let mut watch = server.bucket().watch("p", PollRange::all());
     assert!(matches!(watch.next().await, Some(Err(Error::Unavailable(_)))));
+}
+
+#[tokio::test]
+async fn a_refused_marker_begins_the_watch_again_once_and_with_its_reason() {
+    let server = Server::start().await;
+    let resumed = || server.bucket().watch("p", PollRange::all()).since("old".into());
+    for (code, reason) in [("SeenMarkerExpired", ResetReason::Expired), ("SeenMarkerLost", ResetReason::Lost)]
+    {
+        server.inject(&[Fault::Refuse(400, code)]);
+        assert_eq!(resumed().try_next().await.unwrap(), Some(Event::Reset { partition_key: None, reason }));
+        server.inject(&[Fault::Refuse(400, code); 2]);
+        assert!(resumed().try_next().await.is_err(), "the second poll had no marker");
+    }
 }
