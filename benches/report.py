@@ -38,6 +38,7 @@ SIZES = {
     "memory": (200, 200),
     "refill-items": (200_000, 2000),
     "backup-items": (300_000, 2000),
+    "device-items": (10_000, 100),
 }
 
 
@@ -140,6 +141,9 @@ class Section:
         backups.rows = [row for row in backups.rows if not row[0].startswith("highest rate")]
         return [backups]
 
+    def devices(self):
+        return [table(self.gateway("--no-disk-probe --only absence"), "a device")]
+
     def scale(self):
         nodes = "3" if self.options.smallest else "3,30,300"
         return [table(self.run([self.options.benchmarks["scale"], nodes]), "nodes")]
@@ -174,7 +178,7 @@ class Section:
 
 
 # The page of each section.
-PAGES = dict.fromkeys(["setup", "one", "three", "sites", "transactions", "cold", "disk", "backups"], "performance.md")
+PAGES = dict.fromkeys(["setup", "one", "three", "sites", "transactions", "cold", "disk", "devices", "backups"], "performance.md")
 PAGES["scale"] = "scale.md"
 
 

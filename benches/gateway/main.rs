@@ -5,6 +5,7 @@
 //!
 //! `benches/report.py` runs it for `docs/design/performance.md`, and finds tables, columns and rows by their names.
 
+mod absence;
 mod backup;
 mod bare;
 mod cgroup;
@@ -135,6 +136,10 @@ struct Options {
     /// Items that `backup` stores on three nodes
     #[arg(long, value_name = "ITEMS", default_value = "2000000")]
     backup_items: NonZeroUsize,
+    /// Items in the partition of `absence`
+    #[arg(long, value_name = "ITEMS", default_value_t = 10_000)]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(20..))]
+    device_items: usize,
     /// Items in a partition; `backup`, `cold` and `refill` measure each of these
     #[arg(long, value_name = "ITEMS", value_delimiter = ',', default_value = "1000,1")]
     partition_items: Vec<NonZeroUsize>,
@@ -211,6 +216,7 @@ fn workloads() -> PossibleValuesParser {
         (cold::NAME, "A single node whose store is larger than its memory; only if named"),
         (refill::NAME, "A start of three nodes, and how fast they fill one that was emptied; only if named"),
         (backup::NAME, "Backups of three nodes, beside `k2v-cli export`; only if named"),
+        (absence::NAME, "What a device downloads after its cursor has expired; only if named"),
         (SITES, "Round trips and idle bytes of three nodes that are 100 ms apart; needs root; only if named"),
         (users::NAME, "What a user notices of attacks by other users of its key; only if named"),
         (postgres::NAME, "The load of `queue` on a single PostgreSQL, with `SKIP LOCKED`; only if named"),
@@ -234,6 +240,7 @@ fn main() {
         disk::probe(&folder).expect("the disk can be written to");
     }
     let apart = [
+        absence::NAME,
         backup::NAME,
         cold::NAME,
         footprint::NAME,
@@ -258,6 +265,9 @@ fn main() {
     }
     if options.names(backup::NAME) {
         backup::print(&options);
+    }
+    if options.names(absence::NAME) {
+        absence::print(&options);
     }
     if options.names(refill::NAME) {
         refill::print(&options);
