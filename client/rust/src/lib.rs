@@ -151,7 +151,6 @@ mod trace;
 mod transact;
 mod update;
 mod url;
-mod watch;
 mod write;
 
 pub use batch::{BatchDelete, BatchInsert, BatchRead, PartitionCounts};
@@ -162,7 +161,7 @@ pub use delegation::{Delegation, Scope, TemporaryCredentials};
 pub use error::{
     Error, ErrorClass, FailedCondition, FailureReason, InvalidArgument, InvalidResponse, RemoteError, Source,
 };
-pub use events::Event;
+pub use events::{Event, Events, Prune, ResetReason};
 pub use expiry::Expiry;
 pub use http_client::HttpClient;
 pub use item::{Entry, IntoData, Item, Value};
@@ -182,7 +181,6 @@ pub use token::{CausalityToken, ETag, SeenMarker};
 pub use transact::Write;
 pub use update::{LastBy, Resolve, Resolver, Union, Update, to_json};
 pub use url::ConnectionUrl;
-pub use watch::Watch;
 pub use write::{Insert, Written};
 
 /// Compiles the examples in this package's README.

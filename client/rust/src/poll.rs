@@ -41,9 +41,7 @@ pub struct Changes {
     pub items: Vec<Entry>,
     /// Pass it to the next poll to get only later changes.
     pub marker: SeenMarker,
-    /// Whether `items` is the complete content of the range instead of its changes. Any item that is not listed then no
-    /// longer exists. This is true at the start of a watch without a marker, and when a marker has expired because the
-    /// server collected tombstones.
+    /// Whether `items` is the complete content of the range instead of its changes, because the poll had no marker.
     pub is_whole: bool,
 }
 

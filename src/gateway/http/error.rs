@@ -428,6 +428,7 @@ impl From<TimeUnknown> for ApiError {
 fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
     match error {
         ReadError::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
+        ReadError::Poll(PollError::MarkerLost) => (StatusCode::BAD_REQUEST, "SeenMarkerLost"),
         ReadError::Unavailable
         | ReadError::Time(_)
         | ReadError::TooLarge(_)
