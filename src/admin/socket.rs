@@ -1,9 +1,9 @@
 //! The Unix socket over which the commands reach the running node.
 
-use std::fs::{DirBuilder, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
-use std::os::unix::net::{SocketAddr, UnixListener};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
@@ -27,8 +27,7 @@ fn hint(path: &Path) -> &'static str {
 /// Listens at `path` with mode 0600, in place of a socket that a killed node left behind. The caller holds the lock of
 /// the directory, so no running node loses its socket.
 ///
-/// The socket is created in a private directory and then moved, so that no other user can connect before its mode is
-/// set.
+/// The call needs no free block of the disk. The process's umask must keep other users out until the mode is set.
 ///
 /// # Errors
 /// [`SocketError`] with the system's reason.
@@ -37,28 +36,14 @@ pub fn listen(path: &Path) -> Result<UnixListener, SocketError> {
 }
 
 fn listen_privately(path: &Path) -> io::Result<UnixListener> {
-    // The socket is bound under a shorter name, but the commands connect to this one.
-    SocketAddr::from_pathname(path)?;
-    if std::fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
-        return Err(io::Error::new(
-            io::ErrorKind::AlreadyExists,
-            "a file of this name exists and is not a socket: move it away",
-        ));
+    if let Ok(file) = fs::symlink_metadata(path) {
+        if !file.file_type().is_socket() {
+            return Err(io::Error::other("a file of this name exists and is not a socket: move it away"));
+        }
+        fs::remove_file(path)?;
     }
-    let private_dir = path.with_extension("d");
-    match DirBuilder::new().mode(0o700).create(&private_dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let temporary = private_dir.join("s");
-    match std::fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let listener = UnixListener::bind(&temporary)?;
-    std::fs::set_permissions(&temporary, Permissions::from_mode(0o600))?;
-    std::fs::rename(&temporary, path)?;
-    std::fs::remove_dir(&private_dir)?;
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }
@@ -74,18 +59,17 @@ mod tests {
         let path = folder.path().join("admin.sock");
         drop(listen(&path).unwrap());
         let _listener = listen(&path).unwrap();
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         UnixStream::connect(&path).unwrap();
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 
     #[test]
     fn a_file_that_is_not_a_socket_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("admin.sock");
-        std::fs::write(&path, "data").unwrap();
+        fs::write(&path, "data").unwrap();
         assert!(listen(&path).unwrap_err().to_string().contains("not a socket"));
-        assert_eq!(std::fs::read(&path).unwrap(), b"data");
+        assert_eq!(fs::read(&path).unwrap(), b"data");
     }
 
     #[test]
@@ -93,7 +77,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         for bytes in 90..120 {
             let deep = folder.path().join("d".repeat(bytes - folder.path().as_os_str().len() - 1));
-            std::fs::create_dir(&deep).unwrap();
+            fs::create_dir(&deep).unwrap();
             let path = deep.join("admin.sock");
             match listen(&path) {
                 Ok(_listener) => drop(UnixStream::connect(&path).unwrap()),

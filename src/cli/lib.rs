@@ -169,7 +169,7 @@ pub fn main(program: Program) -> ExitCode {
         cli.command,
         Command::Dev(_) | Command::Server(_) | Command::Meta(meta::MetaCommand::NewCluster { .. })
     );
-    // Files that this process creates are private to its user.
+    // Files and sockets that this process creates are private to its user.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if is_node {
         // Before the first thread starts and before any file is opened.

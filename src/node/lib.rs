@@ -278,8 +278,7 @@ impl Node {
     /// in progress, makes accepted writes durable and closes the store. `on_stop` is called when the stop begins.
     ///
     /// # Errors
-    /// A fatal failure, such as [`NodeError::StoreBroken`], or [`NodeError::Open`] if the store could not be closed
-    /// cleanly.
+    /// A fatal failure, such as [`NodeError::StoreBroken`].
     pub async fn run_until_signal(mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         if let Err(failure) = self.wait_to_stop(on_stop).await {
             if self.k2v_port.was_opened() {
@@ -310,7 +309,7 @@ impl Node {
     /// Stops the node as [`Node::run_until_signal`] does.
     ///
     /// # Errors
-    /// [`NodeError::Open`] if the store could not be closed cleanly; nothing is lost then either.
+    /// The same.
     pub async fn stop(self) -> Result<(), NodeError> {
         let Node {
             id,
@@ -351,7 +350,9 @@ impl Node {
         if let Ok(failure) = failed.try_recv() {
             return Err(failure);
         }
-        store.close_clean()?;
+        if let Err(error) = store.close_clean() {
+            log::warn!("the stop cannot be recorded, so the next start takes it for a crash: {error}");
+        }
         log::logger().flush();
         log::info!("node {id} stopped");
         Ok(())

@@ -3,7 +3,9 @@
 
 use crate::transact::{transact, transaction};
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::io::Write;
+use std::path::PathBuf;
 use std::process::Command;
 use troupe_harness::{Client, Home, Node, check_error, wait_for_status};
 
@@ -129,20 +131,31 @@ fn a_full_map_refuses_writes_and_nothing_else() {
     check_a_full_store(Node::dev_in(Home::new(), &environment), |home| Node::dev_in(home, &environment));
 }
 
-/// A small filesystem.
-struct SmallDisk {
+/// An ext4 file system on a loop device. Unlike on tmpfs, a folder needs a block there.
+pub(crate) struct SmallDisk {
     at: PathBuf,
 }
 
 impl SmallDisk {
-    fn mount(at: &Path) -> SmallDisk {
-        std::fs::create_dir_all(at).unwrap();
-        let status = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=12m,mode=0700", "troupe-test"])
-            .arg(at)
-            .status();
+    /// Mounts it at `name` in `home`, and creates it first if it is new.
+    pub(crate) fn mount(home: &Home, name: &str) -> SmallDisk {
+        let script = r#"[ -e image ] || { truncate -s 20M image; mkfs.ext4 -q -m 0 -b 4096 image; }
+            mkdir -p "$0"
+            mount -o loop image "$0""#;
+        let status = Command::new("sh").args(["-ec", script, name]).current_dir(home.path()).status();
         assert!(status.unwrap().success(), "only root can mount");
-        SmallDisk { at: at.to_owned() }
+        SmallDisk { at: home.path().join(name) }
+    }
+
+    /// Takes every free block, as another program might.
+    fn fill(&self) {
+        let mut file = File::options().append(true).create(true).open(self.at.join("other")).unwrap();
+        // A sync releases blocks that ext4 had set aside for the file's metadata.
+        for _ in 0..3 {
+            while file.write_all(&[1; 4096]).is_ok() {}
+            file.sync_all().unwrap();
+        }
+        assert!(std::fs::create_dir(self.at.join("folder")).is_err(), "a block is left");
     }
 }
 
@@ -157,7 +170,29 @@ impl Drop for SmallDisk {
 #[ignore = "needs root"]
 fn a_full_disk_refuses_writes_and_nothing_else() {
     let home = Home::new();
-    let _disk = SmallDisk::mount(&home.path().join("node"));
+    let _disk = SmallDisk::mount(&home, "node");
     let environment = [("TROUPE_LMDB_MAP_SIZE", "1GiB")];
     check_a_full_store(Node::dev_in(home, &environment), |home| Node::dev_in(home, &environment));
+}
+
+/// Regression: the admin socket was made in a new folder, for which ext4 had no block.
+#[test]
+#[ignore = "needs root"]
+fn a_node_starts_and_stops_on_a_disk_that_another_program_has_filled() {
+    let home = Home::new();
+    let disk = SmallDisk::mount(&home, "node");
+    let mut node = Node::dev_in(home, &[]);
+    node.client().fill("pk", &["0", "1", "2"]);
+    for (round, end) in [Node::kill, Node::stop, Node::kill].into_iter().enumerate() {
+        disk.fill();
+        let home = end(node);
+        disk.fill();
+        node = Node::dev_in(home, &[]);
+        let client = node.client();
+        let sort_key = round.to_string();
+        let token = client.get("pk", &sort_key).expect(200).token();
+        client.delete("pk", &sort_key, Some(&token)).expect(204);
+        assert!(node.cli.run(&["bucket", "list"]).contains(&node.bucket));
+    }
+    assert!(node.client().list(&json!({ "partitionKey": "pk" })).is_empty());
 }
