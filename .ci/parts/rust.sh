@@ -123,7 +123,8 @@ provide_need() { # NEED
         garage) provide_conda garage ;;
         jsonschema) provide_python blackbox && PATH=$(dirname "$python"):$PATH ;;
         libfaketime | tmux) provide "$1" ;;
-        root) mkdir -p "$scratch/mount" && mount -t tmpfs tmpfs "$scratch/mount" && umount "$scratch/mount" ;;
+        root) provide e2fsprogs && mkdir -p "$scratch/mount" && mkfs.ext4 -qF "$scratch/image" 8M >/dev/null &&
+            mount -o loop "$scratch/image" "$scratch/mount" && umount "$scratch/mount" ;;
         Debian) [ -e /var/lib/dpkg/status ] ;;
         "ext4 or XFS") mkdir -p "$built" && [ -z "$(stat -f -c %T "$scratch" "$built" | grep -vxE 'ext2/ext3|xfs')" ] ;;
     esac
