@@ -32,6 +32,20 @@ pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     folder.sync_all()
 }
 
+/// Creates `folder` unless it exists. It creates no parent, because that may be on a disk that is not mounted.
+///
+/// # Errors
+/// An I/O error.
+pub fn create_dir(folder: &Path) -> io::Result<()> {
+    match fs::create_dir(folder) {
+        Err(_) if folder.is_dir() => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(io::Error::other("its parent folder is missing: mount its disk, or create that folder"))
+        }
+        outcome => outcome,
+    }
+}
+
 /// Makes new and removed names in a folder durable.
 ///
 /// # Errors

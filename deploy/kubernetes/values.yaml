@@ -17,6 +17,7 @@ bucket: data
 replicas: 3
 
 # The volume of each node. Kubernetes refuses later changes here: resize each PersistentVolumeClaim instead.
+# A `local` volume must name a folder inside its disk, not the mount point. The pod then waits while the disk is not mounted.
 storage:
   size: 12Gi
   className: ""

@@ -7,9 +7,9 @@ use crate::provision;
 use crate::provision::Credentials;
 use clap::Args;
 use k2v_client::ConnectionUrl;
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 use troupe_admin::Program;
 use troupe_base::whole_file;
 use troupe_config as config;
@@ -70,7 +70,7 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
 
 /// The absolute path of the configuration file. Creates the folder if it does not exist.
 fn config_file(dir: &Path) -> io::Result<PathBuf> {
-    fs::create_dir_all(dir)?;
+    whole_file::create_dir(dir)?;
     Ok(dir.canonicalize()?.join(CONFIG_FILE))
 }
 

@@ -208,6 +208,9 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Dev(args) => return dev::run(args, program).await,
         Command::Server(args) => return server::run(load_as_owner()?, args, program).await,
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
+        Command::Node(node::NodeCommand::Init) if remote.is_none() => {
+            node::id_from_files(&Config { create_if_missing: true, ..load()? })
+        }
         Command::Node(command) => node::run(&client()?, &command).await,
         Command::Alarms => status::run(&client()?).await,
         Command::Console(args) => console::run(&client()?, args).await,

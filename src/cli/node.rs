@@ -2,6 +2,7 @@ use super::client::{Client, ClientError};
 use super::each_node::{failure, nodes};
 use super::error::CliError;
 use super::limits::HEALTH_WAIT_MIN;
+use super::remote::RemoteError;
 use super::report::{Report, fields};
 use clap::{Args, Subcommand};
 use jiff::SignedDuration;
@@ -19,6 +20,8 @@ use troupe_transport::PeerAddr;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeCommand {
+    /// Create a new node in `metadata_dir` unless one is there, and print its id
+    Init,
     /// Print this node's id and address; works whether or not it is running
     Id,
     /// Connect to another node, and stay connected
@@ -35,6 +38,7 @@ pub(super) struct NodeConnectArgs {
 
 pub(super) async fn run(client: &Client, command: &NodeCommand) -> Result<Report, CliError> {
     match command {
+        NodeCommand::Init => Err(RemoteError::LocalCommand.into()),
         NodeCommand::Id => id(client).await,
         NodeCommand::Connect(args) => connect(client, &args.peer).await,
     }
@@ -60,6 +64,7 @@ async fn id(client: &Client) -> Result<Report, CliError> {
 
 /// The id of this machine's node, which need not run.
 pub(super) fn id_from_files(config: &Config) -> Result<Report, CliError> {
+    identity::prepare_dir(config)?;
     let node = identity::read_or_create(&config.metadata_dir)?.node;
     let addr = config.rpc.public_addr.clone().unwrap_or_else(|| config.rpc.bind_addr.to_string());
     let hint = match config.rpc.public_addr {

@@ -13,6 +13,8 @@ use troupe_transport::{LinkTimeouts, PeerAddr};
 pub struct Config {
     /// The node's own directory: its key, its admin socket, its store.
     pub metadata_dir: PathBuf,
+    /// Whether a `metadata_dir` without a node gets a new one.
+    pub create_if_missing: bool,
     /// The number of nodes that store each item.
     pub replication_factor: NonZeroUsize,
     /// How many of them a read or write waits for.
@@ -229,6 +231,7 @@ impl Config {
     pub fn single_node(metadata_dir: PathBuf) -> Config {
         Config {
             metadata_dir,
+            create_if_missing: true,
             replication_factor: NonZeroUsize::MIN,
             consistency_mode: ConsistencySetting::Consistent,
             allow_world_readable_secrets: false,

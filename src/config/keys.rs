@@ -76,6 +76,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
     key!("garage.follow", text => garage.get_or_insert_default().url).needs("garage.admin_token"),
     key!("garage.admin_token", secret => garage.get_or_insert_default().token),
     key!("garage.admin_token_file", secret_file => garage.get_or_insert_default().token),
+    key!("troupe.create_if_missing", flag => create_if_missing),
     key!("troupe.bootstrap_expect", count => bootstrap.expect),
     key!("troupe.zone", text => bootstrap.zone),
     key!("troupe.capacity", capacity => bootstrap.capacity_bytes),

@@ -1,4 +1,4 @@
-//! The node's identity: an Ed25519 key in its directory, created at the first start or earlier by `troupe node id`.
+//! The node's identity: an Ed25519 key in its directory, created by `troupe node init` or at the first start.
 //!
 //! ```text
 //! node_key    secret[32] ‖ public[32]
@@ -14,7 +14,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use troupe_base::ids::NodeId;
-use troupe_base::whole_file::sync_dir;
+use troupe_base::whole_file::{create_dir, sync_dir};
+use troupe_config::Config;
 
 /// The file's name in `metadata_dir`.
 pub(super) const KEY_FILE: &str = "node_key";
@@ -22,20 +23,17 @@ pub(super) const KEY_FILE: &str = "node_key";
 /// The node's key cannot be read or created.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// An I/O error.
+    #[error("metadata_dir {}: {source}", path.display())]
+    Folder { path: PathBuf, source: io::Error },
+    #[error("there is no node in {}: mount its disk. To begin a new, empty node there, run `troupe node init`", .0.display())]
+    Missing(PathBuf),
     #[error("the node's key {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    /// The file does not contain a key.
     #[error("{} is damaged, or does not hold a node's key: restore it from a snapshot. In a cluster you can instead empty \
          its folder, start the node, and give it its old role with `troupe layout replace`", path.display())]
     Malformed { path: PathBuf },
-    /// Others may read the file.
     #[error("the node's key {} can be read by others (mode {mode:04o}): run chmod 600 on it", path.display())]
-    Open {
-        path: PathBuf,
-        /// Its permission bits.
-        mode: u32,
-    },
+    Open { path: PathBuf, mode: u32 },
 }
 
 /// A node's id and the key that proves it.
@@ -43,6 +41,15 @@ pub struct Identity {
     /// The public key.
     pub node: NodeId,
     pub(super) key: [u8; SECRET_KEY_LENGTH],
+}
+
+/// Refuses a `metadata_dir` without a node, unless the configuration allows a new one. Creates the folder for that.
+pub fn prepare_dir(config: &Config) -> Result<(), IdentityError> {
+    let path = config.metadata_dir.clone();
+    if !config.create_if_missing && read(&path)?.is_none() {
+        return Err(IdentityError::Missing(path));
+    }
+    create_dir(&path).map_err(|source| IdentityError::Folder { path, source })
 }
 
 /// Reads the node's identity; `None` if the node has never been started.
@@ -95,7 +102,6 @@ pub(super) fn read_or_create_as(metadata_dir: &Path, file: &str) -> Result<Ident
 /// Writes a temporary file and links it into place. A crash leaves a complete key or none, and if two processes race,
 /// the first wins.
 fn create(metadata_dir: &Path, path: &Path, pair: &[u8]) -> io::Result<()> {
-    fs::create_dir_all(metadata_dir)?;
     let temporary = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
     file.write_all(pair)?;

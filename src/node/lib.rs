@@ -133,8 +133,7 @@ impl Node {
         let garage = upkeep::read(config)?;
         let connection_limits = ConnectionLimits::make(config.connections_max, more_threads(config))?;
         let dir = &config.metadata_dir;
-        std::fs::create_dir_all(dir)
-            .map_err(|source| NodeError::MetadataDir { path: dir.clone(), source })?;
+        identity::prepare_dir(config)?;
         new_cluster::check_finished(dir)?;
         removed::check(dir)?;
         let (failures, failed) = mpsc::unbounded_channel();

@@ -27,7 +27,7 @@ use troupe_admin::limits::SNAPSHOTS_REQUESTED_MAX;
 use troupe_base::cluster_time::cluster_now;
 use troupe_base::job::{Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
-use troupe_base::whole_file::sync_dir;
+use troupe_base::whole_file::{create_dir, sync_dir};
 use troupe_base::{blocking, job};
 use troupe_config::{Bytes, SnapshotConfig};
 use troupe_integrity::checksums;
@@ -207,7 +207,7 @@ impl SnapshotsInner {
         if self.stop.has_begun() {
             return Err(SnapshotError::Stopping);
         }
-        fs::create_dir_all(&self.dir).map_err(failed(&self.dir))?;
+        create_dir(&self.dir).map_err(failed(&self.dir))?;
         remove_partial(&self.dir).map_err(failed(&self.dir))?;
         let all_bytes = self.bytes()?;
         let needed = all_bytes.saturating_add(FREE_BYTES_MIN);

@@ -1,7 +1,7 @@
 //! A store that is missing in whole or in part: the node refuses to start, and names the next step.
 
 use std::fs::{self, File};
-use troupe_harness::{Home, Node};
+use troupe_harness::{Cli, Config, Home, Node};
 
 /// Starts a node that must fail, and returns the last line of its log.
 fn refusal(home: &Home) -> String {
@@ -40,4 +40,37 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
 
     let node = Node::dev_in(home, &[]);
     assert!(node.client().read("pk", "sk").holds(&[Some("value")]));
+}
+
+#[test]
+fn a_node_creates_its_folder_but_no_parent() {
+    let home = Home::new();
+    let file = home.configure(&Config::new(1)).file;
+    let text = fs::read_to_string(&file).unwrap().replace("/meta", "/disk/meta");
+    let cli = Cli::new(home.write("troupe.toml", &text));
+    for command in [&["node", "id"], &["node", "init"], &["server", "--single-node"]] {
+        assert!(cli.fail(command).err.contains("parent folder is missing"));
+    }
+    fs::create_dir(home.path().join("disk")).unwrap();
+    cli.node_id();
+}
+
+/// Regression: the node began a new cluster in the empty mount point, and acknowledged writes.
+#[test]
+fn a_node_that_is_created_by_hand_does_not_start_without_its_disk() {
+    let home = Home::new();
+    let config = Config::new(1).ending_with("[troupe]\ncreate_if_missing = false\nbootstrap_expect = 1");
+    let cli = home.configure(&config);
+    let id = cli.run(&["node", "init", "-q"]);
+    let home = Node::server(home, &config, &[]).stop();
+    let mount_point = home.path().join("meta");
+    let disk = home.path().join("disk");
+    fs::rename(&mount_point, &disk).unwrap();
+    fs::create_dir(&mount_point).unwrap();
+    for command in [&["node", "id"][..], &["server"], &["server", "--single-node"]] {
+        assert!(cli.fail(command).err.contains("mount its disk"));
+    }
+    // This fails unless the mount point is still empty.
+    fs::rename(&disk, &mount_point).unwrap();
+    assert_eq!(cli.run(&["node", "init", "-q"]), id);
 }

@@ -254,6 +254,7 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
     }
     let buckets = machines[0].run("troupe bucket list");
     assert!(buckets.contains("data") && !snapshot.is_empty() && !dead.is_empty(), "{buckets}");
+    check_that_it_needs_its_disk(&machines[0], "troupe server");
 }
 
 /// Addresses stand in for the names, which only root could define. The torture suite uses names. The last site is behind NAT,
@@ -287,6 +288,14 @@ fn the_guide_to_several_sites_leads_to_a_cluster_although_one_site_cannot_be_rea
     let layout = machines[2].run("troupe layout show");
     assert!(NAMES.iter().all(|zone| layout.contains(zone)) && layout.contains("degraded"), "{layout}");
     assert!(layout.contains("led from east, north"), "{layout}");
+    check_that_it_needs_its_disk(&machines[0], "troupe server");
+}
+
+/// Regression: in an empty mount point, the node began a new cluster with the same bucket and key.
+fn check_that_it_needs_its_disk(machine: &Machine, start: &str) {
+    machine.run("systemctl stop troupe; mv /var/lib/troupe /var/lib/disk; mkdir /var/lib/troupe");
+    let said = machine.run(&format!("! timeout 60 {} 2>&1; rmdir /var/lib/troupe", start.trim()));
+    assert!(said.contains("mount its disk"), "{said}");
 }
 
 /// The configuration names no peers.
@@ -307,25 +316,33 @@ END",
 
 #[test]
 fn a_node_by_itself_is_set_up_by_one_command_or_step_by_step() {
-    let script = |place: &str| steps().into_iter().find(|step| step.place == place).unwrap().script;
+    let scripts = |place: &str| -> Vec<&str> {
+        steps().into_iter().filter(|step| step.place == place).map(|step| step.script).collect()
+    };
+    let [create, start] = scripts(BY_ITSELF)[..] else { panic!("the guide has two steps") };
     let in_background =
         |script: &str| format!("(\n{script}\n) </dev/null >>$MACHINE/log 2>&1 & echo $! >$MACHINE/pid");
-    let one = lone_machine(5);
-    // The last command starts the node, which keeps running.
-    one.run(&in_background(&script(BY_ITSELF).replace("\ntroupe -c", "\nexec troupe -c")));
+    let with_shipped_file = |number| {
+        let machine = lone_machine(number);
+        let shipped = include_str!("../../deploy/troupe.toml").replace("[::]", &machine.address());
+        let rpc = format!("rpc_bind_addr = \"{}:3901\"", machine.address());
+        machine.run(&format!("cat >/etc/troupe.toml <<'END'\n{rpc}\n{shipped}END"));
+        machine.run(create);
+        machine
+    };
+    let one = with_shipped_file(5);
+    one.run(&in_background(&format!("exec {start}")));
     serves(&one);
     assert!(one.run("troupe bucket list").contains("data"));
+    check_that_it_needs_its_disk(&one, start);
 
-    let other = lone_machine(6);
-    let shipped = include_str!("../../deploy/troupe.toml").replace("[::]", &other.address());
-    let rpc = format!("rpc_bind_addr = \"{}:3901\"", other.address());
-    other.run(&format!("cat >/etc/troupe.toml <<'END'\n{rpc}\n{shipped}END"));
+    let other = with_shipped_file(6);
     other.run(&in_background("exec troupe -c /etc/troupe.toml server"));
     wait_until("the node runs", || {
         let shown = other.run("[ ! -S /var/lib/troupe/admin.sock ] || echo up");
         if shown.trim().is_empty() { Err(shown) } else { Ok(()) }
     });
-    other.run(script(ALSO_BY_ITSELF));
+    other.run(scripts(ALSO_BY_ITSELF)[0]);
     serves(&other);
     assert!(other.run("troupe bucket list").contains("data"));
 }

@@ -31,12 +31,14 @@ tls_key_file = "/etc/troupe/key.pem"
 [admin]
 api_bind_addr = "127.0.0.1:3903"
 [troupe]
+create_if_missing = false
 bootstrap_expect = 1
 zone = "here"
 capacity = "1G"
 END
     printf "[Service]\nWatchdogSec=4s\n" > /etc/systemd/system/troupe.service.d/impatient.conf
     systemctl daemon-reload
+    troupe node init >/dev/null
 ' || fail "the machine cannot be prepared"
 inside systemctl enable --now troupe || fail "the unit does not start"
 # `systemctl` returned when the node notified systemd that it serves.
@@ -77,6 +79,11 @@ wait_for "systemd starts a node that was killed" sh -c "[ \$(systemctl show --pr
 inside systemctl stop troupe
 [ "$(inside systemctl show --property Result --value troupe)" = success ] || fail "it did not stop cleanly"
 inside journalctl --no-pager --unit troupe | grep 'SIGTERM' >/dev/null || fail "the log does not mention the stop"
+
+# An empty folder in its place is a disk that is not mounted.
+inside sh -c 'mv /var/lib/troupe /srv/disk && mkdir /var/lib/troupe'
+! inside systemctl start troupe 2>/dev/null || fail "the node starts without its disk"
+inside sh -c 'systemctl stop troupe && rmdir /var/lib/troupe && mv /srv/disk /var/lib/troupe' || fail "it wrote into the mount point"
 
 # A clean restart keeps the store's epoch.
 epoch() { inside curl --silent --fail http://127.0.0.1:3903/metrics | grep '^troupe_store_epoch'; }

@@ -113,6 +113,7 @@ fn documented_defaults_are_the_defaults() {
     assert_eq!(number("troupe.clock_window_seconds"), u128::from(config.requests.clock_window.as_secs()));
     assert_eq!(number("troupe.slow_request_ms"), config.requests.slow_request.as_millis());
     assert_eq!(text("troupe.log_partition_keys"), config.requests.log_partition_keys.to_string());
+    assert_eq!(text("troupe.create_if_missing"), config.create_if_missing.to_string());
     assert_eq!(number("troupe.stop_delay_seconds"), u128::from(config.stop_delay.as_secs()));
     assert_eq!(number("rpc_ping_timeout_msec"), config.rpc.timeouts.ping.as_millis());
     assert_eq!(number("rpc_timeout_msec"), config.rpc.timeouts.transfer.as_millis());
