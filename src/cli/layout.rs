@@ -35,7 +35,7 @@ pub(super) enum LayoutCommand {
     /// Apply the staged changes
     #[command(disable_version_flag = true)]
     Apply {
-        /// The number of the new version, as `layout show` prints it
+        /// The number of the new version, as `layout show -q` prints it
         #[arg(long)]
         version: u64,
         /// Proceed although storage nodes of the new version are down
@@ -209,14 +209,15 @@ async fn show(client: &Client) -> Result<Report, CliError> {
     if layout.staged_role_changes.is_empty() && layout.staged_parameters.is_none() {
         return Ok(Report::new(&layout, text));
     }
+    let next = layout.version.saturating_add(1);
     text += "\n==== STAGED CHANGES ====\n";
     let rows = layout.staged_role_changes.iter().map(|change| change_row(change, &status));
     text += &table(&["ID", "Tags", "Zone", "Capacity", "State"], rows);
     if let Some(parameters) = &layout.staged_parameters {
         text += &format!("\n{}\n", described(parameters));
     }
-    text += &preview(client, layout.version.saturating_add(1)).await?;
-    Ok(Report::new(&layout, text))
+    text += &preview(client, next).await?;
+    Ok(Report::new(&layout, text).short(next.to_string()))
 }
 
 /// Whether a node is up, or for how long it has been down.

@@ -25,6 +25,7 @@ const PAGES: &str = concat!(
     include_str!("../../docs/how-to/scrub.md"),
 );
 const SEVERAL_SITES: &str = include_str!("../../docs/how-to/several-sites.md");
+const MONITOR: &str = include_str!("../../docs/how-to/monitor.md");
 const SECRET: &str = "TROUPE_RPC_SECRET=6c1f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde\n";
 
 /// Machines that are no part of the cluster.
@@ -234,7 +235,8 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
                 for machine in &machines {
                     machine.run(&script);
                 }
-                if script.contains("systemctl") {
+                // After the first start, the guide itself must wait.
+                if script.contains("systemctl") && !script.contains("enable") {
                     machines.iter().for_each(serves);
                 }
             }
@@ -266,7 +268,10 @@ fn the_guide_to_several_sites_leads_to_a_cluster_although_one_site_cannot_be_rea
     let machines = [7, 8, 9].map(|number| Machine::new(Site::Operating, number));
     let installation: Vec<Step> =
         steps().into_iter().take_while(|step| !step.script.contains("troupe.toml")).collect();
-    for Step { place, script } in steps_of(SEVERAL_SITES) {
+    let mut guide = steps_of(SEVERAL_SITES);
+    // Each later step is optional, so it must not depend on those before it.
+    guide[1..].reverse();
+    for Step { place, script } in guide {
         if place == "one site" {
             machines.iter().for_each(serves);
             machines[2].run(script);
@@ -274,6 +279,7 @@ fn the_guide_to_several_sites_leads_to_a_cluster_although_one_site_cannot_be_rea
         }
         let script = script
             .replace(", \"south.example.org:3901\"", "")
+            .replace("0.0.0.0:3903", "$ADDRESS:3903")
             .replace("north.example.org", &machines[0].address())
             .replace("east.example.org", &machines[1].address());
         for (machine, name) in machines.iter().zip(NAMES) {
@@ -285,6 +291,8 @@ fn the_guide_to_several_sites_leads_to_a_cluster_although_one_site_cannot_be_rea
             machine.run(&script.replace("[::]", "$ADDRESS").replace("site=north", &format!("site={name}")));
         }
     }
+    machines.iter().for_each(serves);
+    machines[0].run(&steps_of(MONITOR)[0].script.replace("10.0.0.11", "$ADDRESS"));
     let layout = machines[2].run("troupe layout show");
     assert!(NAMES.iter().all(|zone| layout.contains(zone)) && layout.contains("degraded"), "{layout}");
     assert!(layout.contains("led from east, north"), "{layout}");
