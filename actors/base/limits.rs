@@ -707,8 +707,13 @@ pub const CHECKPOINT_JOURNAL_PARTS: u64 = 4;
 /// Until then, a scan passes each removal and the row that it hides.
 pub const CHECKPOINT_ITEM_REMOVALS: usize = 4_096;
 
-/// How long a row stays out of the tree when little is written, in milliseconds.
+/// How long a row stays out of the tree, in milliseconds.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 10_000;
+
+/// While the journal holds fewer bytes, rows wait for [`CHECKPOINT_SMALL_INTERVAL_MS`] instead. A checkpoint rewrites
+/// dozens of pages even for one row.
+pub const CHECKPOINT_SMALL_BYTES: u64 = 256 << 10;
+pub const CHECKPOINT_SMALL_INTERVAL_MS: u64 = 120_000;
 
 /// Bounds of the rows per checkpoint transaction (fewer when space is short). The number adapts so that a transaction
 /// writes for about [`CHECKPOINT_STEP_MS`], because a group's sync waits while the disk writes its pages.
@@ -1181,7 +1186,7 @@ pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
 pub const CLOCK_DISTRUST_MS: u64 = 60 * 60 * 1000;
 
 /// How often a node saves the time that it trusts. It saves a jump within a second.
-pub const CLOCK_SAVE_INTERVAL_MS: u64 = 60_000;
+pub const CLOCK_SAVE_INTERVAL_MS: u64 = 240_000;
 
 /// A node trusts its clock at a start if it is at most this far ahead of the saved time, as after a reboot. Otherwise the
 /// saved time counts for deletions for [`CLOCK_DISTRUST_MS`], unless its peers or an operator confirm the clock.

@@ -8,8 +8,48 @@
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// What a disk writes as a whole or not at all.
+const SECTOR_BYTES: usize = 512;
+
+/// A file that is saved often. Clones share it.
+#[derive(Clone, Debug)]
+pub struct WholeFile {
+    folder: PathBuf,
+    name: &'static str,
+    /// The content, if it is known to be durable.
+    saved: Arc<Mutex<Option<Vec<u8>>>>,
+}
+
+impl WholeFile {
+    pub fn new(folder: &Path, name: &'static str) -> WholeFile {
+        WholeFile { folder: folder.to_owned(), name, saved: Arc::default() }
+    }
+
+    /// Like [`replace`], but a change within one sector is made in place, with one flush instead of three.
+    ///
+    /// # Errors
+    /// As for [`replace`].
+    pub fn save(&self, bytes: Vec<u8>) -> io::Result<()> {
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        if !saved.take().is_some_and(|old| self.overwrite(&old, &bytes)) {
+            replace(&self.folder, self.name, &bytes)?;
+        }
+        *saved = Some(bytes);
+        Ok(())
+    }
+
+    /// Returns whether `new` is durable.
+    fn overwrite(&self, old: &[u8], new: &[u8]) -> bool {
+        let sectors = old.chunks(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
+        let is_atomic = old.len() == new.len() && sectors.filter(|(old, new)| old != new).count() <= 1;
+        let write = |file: File| file.write_all_at(new, 0).and_then(|()| file.sync_data());
+        is_atomic && File::options().write(true).open(self.folder.join(self.name)).and_then(write).is_ok()
+    }
+}
 
 /// Durably replaces the file `name` in `folder`. After a crash the file has either the old or the new content. The call
 /// needs free space only if the content is longer than both previous versions.
@@ -73,6 +113,29 @@ mod tests {
             replace(folder.path(), "file", text.as_bytes()).unwrap();
             assert_eq!(fs::read_to_string(folder.path().join("file")).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn only_a_change_that_no_power_cut_can_tear_is_made_in_place() {
+        use std::os::unix::fs::MetadataExt;
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        let file = WholeFile::new(folder.path(), "file");
+        let mut bytes = vec![0; 1000];
+        file.save(bytes.clone()).unwrap();
+        let mut is_in_place = |change: fn(&mut Vec<u8>)| {
+            let before = fs::metadata(&path).map(|file| file.ino()).ok();
+            change(&mut bytes);
+            file.save(bytes.clone()).unwrap();
+            assert_eq!(fs::read(&path).unwrap(), bytes);
+            before == Some(fs::metadata(&path).unwrap().ino())
+        };
+        assert!(is_in_place(|bytes| bytes[..512].fill(1)));
+        assert!(is_in_place(|bytes| bytes[512..].fill(2)));
+        assert!(!is_in_place(|bytes| bytes[511..513].fill(3)));
+        assert!(!is_in_place(|bytes| bytes.push(4)));
+        fs::remove_file(&path).unwrap();
+        assert!(!is_in_place(|bytes| bytes[0] = 5));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Monitors whether this node's disk accepts writes, for peers and operators.
 
+use super::lane::Lane;
 use actix::Addr;
 use std::fs::File;
 use std::io;
@@ -18,8 +19,11 @@ use troupe_transport::DiskState;
 /// How often the lane is checked for free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a byte is written, so that a hanging disk is noticed even without client writes.
-const TOUCH_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a byte is written to a disk at rest, to notice that it hangs. Otherwise the lane's commits show that.
+const TOUCH_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The same while commits are not synced yet, because the lane of a relaxed store does not wait for the disk.
+const UNSYNCED_TOUCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A disk that takes longer counts as stuck. By then, clients have used up most of their timeout.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
@@ -52,10 +56,13 @@ impl Disk {
     }
 
     /// Watches the disk under `dir` until the task is aborted.
-    pub(super) fn watch(&self, dir: &Path, lane: Addr<LaneActor>) -> JoinHandle<()> {
-        let check_lane = move || check_lane(lane.clone());
+    pub(super) fn watch(&self, dir: &Path, lane: &Lane) -> JoinHandle<()> {
+        let actor = lane.actor.clone();
+        let check_lane = move || check_lane(actor.clone());
+        let store = Arc::clone(&lane.store);
         let dir = dir.to_owned();
-        actix_rt::spawn(keep_watching(self.clone(), check_lane, move || _ = touch(&dir)))
+        let touch = move || _ = touch(&dir);
+        actix_rt::spawn(keep_watching(self.clone(), check_lane, move || store.is_synced(), touch))
     }
 }
 
@@ -63,13 +70,15 @@ impl Disk {
 async fn keep_watching<Check: Future<Output = DiskState>>(
     disk: Disk,
     check_lane: impl Fn() -> Check,
+    is_synced: impl Fn() -> bool,
     touch: impl Fn() + Clone + Send + 'static,
 ) {
     let mut interval = tokio::time::interval(CHECK_INTERVAL);
     let mut touched: Option<Instant> = None;
     loop {
         interval.tick().await;
-        if touched.is_none_or(|at| at.elapsed() >= TOUCH_INTERVAL) {
+        let pause = if is_synced() { TOUCH_INTERVAL } else { UNSYNCED_TOUCH_INTERVAL };
+        if touched.is_none_or(|at| at.elapsed() >= pause) {
             touched = Some(monotonic_now());
             // If no thread can be started, this check is skipped.
             let _ = disk.waits_for(blocking::run(touch.clone())).await;
@@ -114,7 +123,8 @@ mod tests {
         let is_over = Arc::new(Mutex::new(is_over));
         let touch = move || _ = is_over.lock().unwrap().recv();
         let disk = Disk::default();
-        let watching = actix_rt::spawn(keep_watching(disk.clone(), || async { DiskState::Full }, touch));
+        let watching =
+            actix_rt::spawn(keep_watching(disk.clone(), || async { DiskState::Full }, || true, touch));
         becomes(&disk, DiskState::Stuck).await;
         drop(go_on);
         becomes(&disk, DiskState::Full).await;
@@ -124,7 +134,7 @@ mod tests {
     #[actix_rt::test]
     async fn an_unresponsive_lane_marks_the_disk_as_stuck() {
         let disk = Disk::default();
-        let watching = actix_rt::spawn(keep_watching(disk.clone(), std::future::pending, || ()));
+        let watching = actix_rt::spawn(keep_watching(disk.clone(), std::future::pending, || true, || ()));
         becomes(&disk, DiskState::Stuck).await;
         watching.abort();
     }

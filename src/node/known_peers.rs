@@ -16,7 +16,6 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 use troupe_base::ids::NodeId;
-use troupe_base::whole_file;
 use troupe_transport::tcp::KnownPeers;
 use troupe_transport::{AddrSource, KnownAddr, PingCount};
 
@@ -32,13 +31,6 @@ pub(super) struct SavedPeers {
     pub(super) peers: KnownPeers,
 }
 
-impl SavedPeers {
-    /// Whether both make the same file.
-    pub(super) fn is_saved_like(&self, other: &SavedPeers) -> bool {
-        text_of(self) == text_of(other)
-    }
-}
-
 /// Reads the file. Invalid lines are ignored, because a node can run without any of them.
 pub(super) fn read(metadata_dir: &Path) -> io::Result<SavedPeers> {
     let mut text = Vec::new();
@@ -50,12 +42,7 @@ pub(super) fn read(metadata_dir: &Path) -> io::Result<SavedPeers> {
     Ok(parse(&String::from_utf8_lossy(&text)))
 }
 
-/// Replaces the file atomically.
-pub(super) fn write(metadata_dir: &Path, saved_peers: &SavedPeers) -> io::Result<()> {
-    whole_file::replace(metadata_dir, FILE, text_of(saved_peers).as_bytes())
-}
-
-fn text_of(saved_peers: &SavedPeers) -> String {
+pub(super) fn text_of(saved_peers: &SavedPeers) -> String {
     let mut text = format!("boot {}\n", saved_peers.boot);
     // Writing into a string cannot fail.
     for KnownAddr { node, addr, source } in &saved_peers.peers.addrs {
@@ -131,10 +118,8 @@ mod tests {
     fn the_file_survives_a_round_trip() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(dir.path()).unwrap(), SavedPeers::default());
-        write(dir.path(), &saved_peers()).unwrap();
+        std::fs::write(dir.path().join(FILE), text_of(&saved_peers())).unwrap();
         assert_eq!(read(dir.path()).unwrap(), saved_peers());
-        write(dir.path(), &SavedPeers::default()).unwrap();
-        assert_eq!(read(dir.path()).unwrap(), SavedPeers::default());
     }
 
     #[test]

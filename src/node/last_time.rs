@@ -7,7 +7,7 @@
 //! ```
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -16,7 +16,7 @@ use troupe_base::blocking;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterClock, SavedTime};
 use troupe_base::limits::{CLOCK_SAVE_INTERVAL_MS, EXPIRY_UNIX_MS_MAX};
-use troupe_base::whole_file;
+use troupe_base::whole_file::WholeFile;
 use troupe_garbage_collection::expiries::ExpiryPass;
 use troupe_store::Store;
 use troupe_store::journalled::NodeStore;
@@ -45,22 +45,23 @@ pub(super) struct TimeSaver {
 }
 
 impl TimeSaver {
-    pub(super) fn start(metadata_dir: PathBuf, clock: ClusterClock) -> TimeSaver {
+    pub(super) fn start(metadata_dir: &Path, clock: ClusterClock) -> TimeSaver {
+        let file = WholeFile::new(metadata_dir, FILE);
         let (stop, mut stopped) = oneshot::channel();
         let task = actix_rt::spawn(async move {
             let mut saved = clock.to_save();
             let mut waited_ms = 0;
-            save(&metadata_dir, saved).await;
+            save(&file, saved).await;
             while timeout(Duration::from_millis(CHECK_INTERVAL_MS), &mut stopped).await.is_err() {
                 let time = clock.to_save();
                 waited_ms += CHECK_INTERVAL_MS;
                 if waited_ms >= CLOCK_SAVE_INTERVAL_MS || time.has_jumped_since(&saved) {
                     saved = time;
                     waited_ms = 0;
-                    save(&metadata_dir, saved).await;
+                    save(&file, saved).await;
                 }
             }
-            save(&metadata_dir, clock.to_save()).await;
+            save(&file, clock.to_save()).await;
         });
         TimeSaver { stop, task }
     }
@@ -73,10 +74,10 @@ impl TimeSaver {
 }
 
 /// A failure leaves an older time in the file, until the next attempt.
-async fn save(metadata_dir: &Path, SavedTime { trusted, doubted_ms, jump_ms }: SavedTime) {
-    let dir = metadata_dir.to_owned();
+async fn save(file: &WholeFile, SavedTime { trusted, doubted_ms, jump_ms }: SavedTime) {
+    let file = file.clone();
     let text = format!("{} {doubted_ms} {jump_ms}\n", trusted.0);
-    if let Ok(Err(error)) = blocking::run(move || whole_file::replace(&dir, FILE, text.as_bytes())).await {
+    if let Ok(Err(error)) = blocking::run(move || file.save(text.into_bytes())).await {
         log::debug!("cannot write the file `{FILE}`: {error}");
     }
 }

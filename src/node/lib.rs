@@ -72,7 +72,7 @@ use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_shard::ShardLimits;
 use troupe_store::CommitError;
 use troupe_store::lane::actor::OnBroken;
-use troupe_transport::Subsystem;
+use troupe_transport::{Environment, Subsystem};
 use upkeep::{BackupSettings, Upkeep};
 use variables::Variables;
 
@@ -150,7 +150,7 @@ impl Node {
         let identity = identity::read_or_create(dir)?;
         let id = identity.node;
         let disk = Disk::default();
-        let watching = disk.watch(dir, lane.actor.clone());
+        let watching = disk.watch(dir, &lane);
         let mut rpc = Rpc::bind(config, &identity, &lane.store, disk.clone())?;
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
@@ -165,7 +165,7 @@ impl Node {
         {
             log::warn!("{warning}");
         }
-        let time_saver = TimeSaver::start(dir.clone(), clock);
+        let time_saver = TimeSaver::start(dir, clock);
 
         let stop = Stop::default();
         let metrics = Arc::new(CallMetrics::default());
@@ -378,7 +378,10 @@ impl EngineThreads {
 
 /// Also records that the node is verifying its data, which must precede any commit.
 fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, NodeError> {
-    let positions = rpc.positions();
+    let store = Arc::clone(&lane.store);
+    let positions = Arc::new(move || {
+        vec![Environment { id: store.environment_number(), sequence: store.last_commit().sequence }]
+    });
     let incarnation = OpenedIncarnation::open(dir, positions(), rpc.boot(), rand::random())?;
     Ok(EngineStores {
         store: Arc::clone(&lane.store) as _,

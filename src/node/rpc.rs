@@ -5,34 +5,34 @@ use super::disk::Disk;
 use super::identity::Identity;
 use super::known_peers::{self, SavedPeers};
 use super::removed::{self, exclude_removed};
-use arc_swap::ArcSwap;
 use rand::Rng;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 use troupe_base::blocking;
-use troupe_base::clock::wall_now;
+use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::NodeId;
+use troupe_base::job;
+use troupe_base::whole_file::WholeFile;
 use troupe_config::{Config, ListenAddr, RpcConfig, Secret};
 use troupe_control::Control;
 use troupe_engine::{Engine, EngineTransport};
 use troupe_gateway::metrics::{CountedPeers, Exposition};
-use troupe_membership::incarnation::actor::CommitPositions;
 use troupe_membership::{AdvertisedAddr, MemberId, Membership};
 use troupe_store::journalled::NodeStore;
 use troupe_transport::tcp::{KnownPeers, Tcp, TcpOptions};
-use troupe_transport::{Duplicate, Environment, PeerAddr, RpcSecret, Services, Transport};
+use troupe_transport::{Duplicate, PeerAddr, RpcSecret, Services, Transport};
 
-/// How often the store's latest commit is read and changes to the known peers are saved.
+/// How often changes to the known peers are passed on and saved.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the ping counts are saved while no link changes. A crash loses the later ones.
-const PING_COUNTS_SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the ping counts are saved while the store commits. A crash loses the later ones.
+const PING_COUNTS_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The links and their background tasks.
 pub(super) struct Rpc {
@@ -44,7 +44,7 @@ pub(super) struct Rpc {
     counted: Arc<CountedPeers>,
     has_secret: bool,
     bootstrap_peers: Vec<PeerAddr>,
-    environments: Arc<ArcSwap<Vec<Environment>>>,
+    store: Arc<NodeStore>,
     peers_file: PeersFile,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -61,7 +61,6 @@ impl Rpc {
         let public_addr = public_addr(&config.rpc, addr);
         let (peers_file, saved_peers) = PeersFile::open(&config.metadata_dir)?;
         let boot = peers_file.boot;
-        let environments = Arc::new(ArcSwap::from_pointee(commit_positions(store)));
         let options = TcpOptions {
             node: identity.node,
             key: identity.key,
@@ -78,7 +77,6 @@ impl Rpc {
             ping_counts: saved_peers.ping_counts,
         };
         let tcp = Tcp::new(options, listener)?;
-        let tasks = vec![actix_rt::spawn(keep_reading_positions(store.clone(), Arc::clone(&environments)))];
         let has_secret = config.rpc.secret.is_some();
         let counted = CountedPeers::new(tcp.clone());
         let bootstrap_peers = config.rpc.bootstrap_peers.clone();
@@ -89,21 +87,15 @@ impl Rpc {
             counted,
             has_secret,
             bootstrap_peers,
-            environments,
+            store: Arc::clone(store),
             peers_file,
-            tasks,
+            tasks: Vec::new(),
         })
     }
 
     /// The number of this start.
     pub(super) fn boot(&self) -> u64 {
         self.peers_file.boot
-    }
-
-    /// The recent commits of the store.
-    pub(super) fn positions(&self) -> CommitPositions {
-        let environments = Arc::clone(&self.environments);
-        Arc::new(move || environments.load().to_vec())
     }
 
     /// The transport to the other nodes, with its request counters.
@@ -143,7 +135,9 @@ impl Rpc {
                 engine.control.clone(),
             )),
             actix_rt::spawn(keep_following(engine.membership.clone(), Arc::clone(&self.tcp))),
-            actix_rt::spawn(keep_saving_peers(Arc::clone(&self.tcp), self.peers_file.clone())),
+            actix_rt::spawn(
+                self.peers_file.clone().keep_saving(Arc::clone(&self.tcp), Arc::clone(&self.store)),
+            ),
         ]);
         Ok(())
     }
@@ -173,7 +167,7 @@ impl Rpc {
     pub(super) async fn stop(self) {
         self.tcp.stop().await;
         self.tasks.iter().for_each(JoinHandle::abort);
-        self.peers_file.keep(&self.tcp).await;
+        self.peers_file.save(self.tcp.known()).await;
     }
 }
 
@@ -257,19 +251,6 @@ fn secret_bytes(secret: &Secret) -> [u8; 32] {
         .unwrap_or_else(|_| Sha256::digest(secret.reveal().as_bytes()).into())
 }
 
-fn commit_positions(store: &NodeStore) -> Vec<Environment> {
-    vec![Environment { id: store.environment_number(), sequence: store.last_commit().sequence }]
-}
-
-/// Publishes the store's latest commit for [`Rpc::positions`].
-async fn keep_reading_positions(store: Arc<NodeStore>, environments: Arc<ArcSwap<Vec<Environment>>>) {
-    let mut interval = tokio::time::interval(CHECK_INTERVAL);
-    loop {
-        interval.tick().await;
-        environments.store(Arc::new(commit_positions(&store)));
-    }
-}
-
 /// Notifies the control plane if all `peers` are this node itself. A new node would otherwise wait for them forever.
 async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) {
     for peer in &peers {
@@ -282,29 +263,19 @@ async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) 
 
 /// Passes the addresses that membership discovers to the transport, so that it connects to every member.
 async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
-    let mut interval = tokio::time::interval(CHECK_INTERVAL);
-    loop {
-        interval.tick().await;
+    job::every(CHECK_INTERVAL, async move || {
         for (node, member) in membership.members().iter() {
             if let Some(addr) = &member.addr {
                 tcp.learn(node, addr.as_str());
             }
         }
-    }
-}
-
-/// Saves changes to the known peers, at most once per interval.
-async fn keep_saving_peers(tcp: Arc<Tcp>, peers_file: PeersFile) {
-    let mut changes = tcp.changes();
-    while !matches!(tokio::time::timeout(PING_COUNTS_SAVE_INTERVAL, changes.changed()).await, Ok(Err(_))) {
-        peers_file.keep(&tcp).await;
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
+    })
+    .await;
 }
 
 #[derive(Clone)]
 struct PeersFile {
-    metadata_dir: PathBuf,
+    file: WholeFile,
     boot: u64,
 }
 
@@ -315,24 +286,40 @@ impl PeersFile {
         let mut saved_peers = known_peers::read(metadata_dir).map_err(failed)?;
         // Derived from the clock, so that the number also increases if the file was lost.
         saved_peers.boot = wall_now().0.max(saved_peers.boot + 1);
-        known_peers::write(metadata_dir, &saved_peers).map_err(failed)?;
-        let peers_file = PeersFile { metadata_dir: metadata_dir.to_owned(), boot: saved_peers.boot };
-        Ok((peers_file, saved_peers.peers))
+        let file = WholeFile::new(metadata_dir, known_peers::FILE);
+        file.save(known_peers::text_of(&saved_peers).into_bytes()).map_err(failed)?;
+        Ok((PeersFile { file, boot: saved_peers.boot }, saved_peers.peers))
     }
 
-    async fn keep(&self, tcp: &Tcp) {
-        let this = self.clone();
-        let peers = tcp.known();
-        let kept = blocking::run(move || this.write(&SavedPeers { boot: this.boot, peers })).await;
-        if let Err(error) = kept.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
-            log::warn!("the addresses of other nodes cannot be saved for the next start: {error}");
+    /// Saves the file when an address or a link has changed, or the store has committed. Ping counts alone cause no
+    /// write: a peer that is reverted in an idle cluster has forgotten nothing.
+    async fn keep_saving(self, tcp: Arc<Tcp>, store: Arc<NodeStore>) {
+        let mut changes = tcp.changes();
+        let mut saved = None;
+        let mut commit = store.last_commit();
+        let mut due = monotonic_now() + PING_COUNTS_SAVE_INTERVAL;
+        loop {
+            let links: Vec<_> = tcp.links().values().map(|link| (link.is_up, link.boot)).collect();
+            let peers = tcp.known();
+            let state = Some((peers.addrs.clone(), peers.removed.clone(), links, commit));
+            if state != saved && self.save(peers).await {
+                saved = state;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if due <= monotonic_now() || tokio::time::timeout_at(due.into(), changes.changed()).await.is_err()
+            {
+                commit = store.last_commit();
+                due = monotonic_now() + PING_COUNTS_SAVE_INTERVAL;
+            }
         }
     }
 
-    fn write(&self, saved_peers: &SavedPeers) -> std::io::Result<()> {
-        if known_peers::read(&self.metadata_dir)?.is_saved_like(saved_peers) {
-            return Ok(());
-        }
-        known_peers::write(&self.metadata_dir, saved_peers)
+    /// Returns whether that succeeded.
+    async fn save(&self, peers: KnownPeers) -> bool {
+        let file = self.file.clone();
+        let text = known_peers::text_of(&SavedPeers { boot: self.boot, peers });
+        let saved = blocking::run(move || file.save(text.into_bytes())).await;
+        let saved = saved.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+        saved.inspect_err(|error| log::warn!("the addresses of other nodes cannot be saved: {error}")).is_ok()
     }
 }

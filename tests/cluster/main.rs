@@ -25,6 +25,7 @@ mod handshakes;
 mod health;
 mod hidden;
 mod hostile;
+mod idle;
 mod leaders;
 mod membership;
 mod metrics;

@@ -15,9 +15,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use troupe_base::blocking;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::MEMBERSHIP_INBOX_MAX;
-use troupe_base::{blocking, whole_file};
+use troupe_base::whole_file::WholeFile;
 use troupe_transport::{Environment, Peers};
 
 const FILE: &str = "incarnation";
@@ -55,7 +56,7 @@ pub enum IncarnationError {
 #[derive(Debug)]
 pub struct OpenedIncarnation {
     core: IncarnationCore,
-    home: Option<PathBuf>,
+    file: Option<WholeFile>,
     handle: IncarnationHandle,
     events: mpsc::Receiver<Event>,
 }
@@ -76,14 +77,15 @@ impl OpenedIncarnation {
         let kept = match std::fs::read(&path) {
             Ok(bytes) => Some(
                 IncarnationRecord::decode(&bytes)
-                    .map_err(|source| IncarnationError::Record { path, source })?,
+                    .map_err(|source| IncarnationError::Record { path: path.clone(), source })?,
             ),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(IncarnationError::Io { path, source }),
         };
         let core = IncarnationCore::new(kept, stores, boot, fresh_id);
-        write(home, core.state())?;
-        Ok(OpenedIncarnation::new(core, Some(home.to_owned())))
+        let file = WholeFile::new(home, FILE);
+        file.save(core.state().encode()).map_err(|source| IncarnationError::Io { path, source })?;
+        Ok(OpenedIncarnation::new(core, Some(file)))
     }
 
     /// The first run of a node whose stores are in memory. Its record is in memory, too.
@@ -91,11 +93,11 @@ impl OpenedIncarnation {
         OpenedIncarnation::new(IncarnationCore::new(None, stores, boot, fresh_id), None)
     }
 
-    fn new(core: IncarnationCore, home: Option<PathBuf>) -> OpenedIncarnation {
+    fn new(core: IncarnationCore, file: Option<WholeFile>) -> OpenedIncarnation {
         let (sender, events) = mpsc::channel(MEMBERSHIP_INBOX_MAX);
         let status = Arc::new(ArcSwap::from_pointee(status(&core)));
         let handle = IncarnationHandle { status, status_changed: watch::Sender::default(), events: sender };
-        OpenedIncarnation { core, home, handle, events }
+        OpenedIncarnation { core, file, handle, events }
     }
 
     /// The handle of the actor. What is sent to it waits for [`OpenedIncarnation::start`].
@@ -105,12 +107,12 @@ impl OpenedIncarnation {
 
     /// Starts the actor on the current arbiter.
     pub fn start(self, parts: IncarnationParts) {
-        let OpenedIncarnation { core, home, handle, mut events } = self;
+        let OpenedIncarnation { core, file, handle, mut events } = self;
         let IncarnationHandle { status, status_changed, .. } = handle;
         IncarnationActor::create(|context| {
             context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
             context.run_interval(TICK, IncarnationActor::tick);
-            IncarnationActor { core, home, parts, status, status_changed, recovery: None }
+            IncarnationActor { core, file, parts, status, status_changed, recovery: None }
         });
     }
 }
@@ -118,8 +120,8 @@ impl OpenedIncarnation {
 /// Runs an [`IncarnationCore`].
 struct IncarnationActor {
     core: IncarnationCore,
-    /// The folder of the file; `None` if the stores are in memory.
-    home: Option<PathBuf>,
+    /// `None` if the stores are in memory.
+    file: Option<WholeFile>,
     parts: IncarnationParts,
     status: Arc<ArcSwap<IncarnationStatus>>,
     status_changed: watch::Sender<()>,
@@ -206,15 +208,12 @@ impl IncarnationActor {
     }
 
     fn save(&mut self, state: IncarnationRecord, context: &mut Context<Self>) {
-        let Some(home) = self.home.clone() else {
+        let Some(file) = self.file.clone() else {
             self.report_when(std::future::ready(()).boxed(), Event::Saved, context);
             return;
         };
-        let path = home.join(FILE);
-        let written = blocking::run(move || write(&home, &state)).map(|written| {
-            let failed = |error| IncarnationError::Io { path, source: io::Error::other(error) };
-            written.unwrap_or_else(|error| Err(failed(error)))
-        });
+        let written = blocking::run(move || file.save(state.encode()))
+            .map(|written| written.unwrap_or_else(|error| Err(io::Error::other(error))));
         context.spawn(written.into_actor(self).map(|outcome, actor, context| match outcome {
             Ok(()) => actor.run(Event::Saved, context),
             Err(error) => {
@@ -240,12 +239,6 @@ fn log_change(before: DataState, now: DataState) {
         // Every start passes through these.
         (_, DataState::Verifying | DataState::Intact) => log::debug!("this node's data: {now}"),
     }
-}
-
-/// Replaces the file atomically and durably.
-fn write(home: &Path, state: &IncarnationRecord) -> Result<(), IncarnationError> {
-    whole_file::replace(home, FILE, &state.encode())
-        .map_err(|source| IncarnationError::Io { path: home.join(FILE), source })
 }
 
 /// A snapshot of what the incarnation actor knows.

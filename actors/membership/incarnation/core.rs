@@ -110,8 +110,8 @@ impl IncarnationCore {
             || IncarnationRecord {
                 incarnation: IncarnationId { number: 0, id: fresh_id },
                 saved: SavedState::Verifying { since: stores.clone(), is_new: has_nothing },
-                starts: Vec::new(),
                 heard: BTreeMap::new(),
+                starts: Vec::new(),
             },
             |kept| resumed(kept, &stores),
         );

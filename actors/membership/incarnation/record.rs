@@ -1,7 +1,8 @@
-//! The file `incarnation`: a node's own state and its peers' reports. It is replaced atomically.
+//! The file `incarnation`: a node's own state and its peers' reports. What changes with each report comes first, so
+//! that a save [overwrites one sector](troupe_base::whole_file::WholeFile::save).
 //!
 //! ```text
-//! "TRPI" ‖ format u8 ‖ incarnation ‖ saved ‖ starts ‖ count varint ‖ count × (node [32] ‖ report) ‖ CRC32C of all before, u32 BE
+//! CRC32C of the rest, u32 BE ‖ "TRPI" ‖ format u8 ‖ incarnation ‖ saved ‖ count varint ‖ count × (node [32] ‖ report) ‖ starts
 //!
 //! saved = 0 ‖ stores ‖ is_new u8   verifying, since it had these stores
 //!       | 1 ‖ loss                 lost data, and has not recovered
@@ -44,10 +45,10 @@ pub enum SavedState {
 pub struct IncarnationRecord {
     pub incarnation: IncarnationId,
     pub saved: SavedState,
-    /// Its latest boot numbers, the current one last.
-    pub starts: Vec<u64>,
     /// The newest report from each peer.
     pub heard: BTreeMap<NodeId, CommitReport>,
+    /// Its latest boot numbers, the current one last.
+    pub starts: Vec<u64>,
 }
 
 /// The file cannot be decoded.
@@ -72,13 +73,12 @@ impl IncarnationRecord {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
         bytes.extend(postcard::to_allocvec(self).expect("maps know their lengths, and a vector grows"));
-        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-        bytes
+        [crc32c::crc32c(&bytes).to_be_bytes().as_slice(), &bytes].concat()
     }
 
     /// Reads the file.
     pub fn decode(bytes: &[u8]) -> Result<IncarnationRecord, RecordError> {
-        let (body, sum) = bytes.split_last_chunk::<4>().ok_or(RecordError::Damaged)?;
+        let (sum, body) = bytes.split_first_chunk::<4>().ok_or(RecordError::Damaged)?;
         let (format, state) =
             body.strip_prefix(MAGIC).and_then(<[u8]>::split_first).ok_or(RecordError::Damaged)?;
         if u32::from_be_bytes(*sum) != crc32c::crc32c(body) {

@@ -26,9 +26,9 @@ use troupe_base::coverage::Situation;
 use troupe_base::format::FormatVersion;
 use troupe_base::limits::{
     BACK_PRESSURE_MS_MAX, CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS,
-    CHECKPOINT_STEP_BYTES_MAX, CHECKPOINT_STEP_MS, CHECKPOINT_STEP_PARTITIONS_MAX, CHECKPOINT_STEP_ROWS,
-    DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS,
-    SUMMARY_STEP_ROWS,
+    CHECKPOINT_SMALL_BYTES, CHECKPOINT_SMALL_INTERVAL_MS, CHECKPOINT_STEP_BYTES_MAX, CHECKPOINT_STEP_MS,
+    CHECKPOINT_STEP_PARTITIONS_MAX, CHECKPOINT_STEP_ROWS, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES,
+    FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
 };
 use troupe_base::mutation::{Mutation, is_on};
 
@@ -213,6 +213,12 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             Durability::Commit => self.progress().last_durable,
             Durability::Relaxed => self.progress().last,
         }
+    }
+
+    /// Whether every commit is durable. Never waits for the disk.
+    pub fn is_synced(&self) -> bool {
+        let progress = self.progress();
+        progress.last == progress.last_durable
     }
 
     /// [`Store::snapshot`] with its concrete type.
@@ -678,19 +684,22 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.to_background.notify_all();
     }
 
-    /// Waits until a checkpoint is due or the oldest active row is [`CHECKPOINT_INTERVAL_MS`] old.
+    /// Waits until a checkpoint is due, or the oldest active row has waited long enough.
     fn wait_until_due(&self) -> Wakeup {
         let interval = Duration::from_millis(CHECKPOINT_INTERVAL_MS);
         let mut writer = self.writer();
         loop {
+            let is_small = writer.journal.used_bytes() < CHECKPOINT_SMALL_BYTES;
+            let patience =
+                if is_small { Duration::from_millis(CHECKPOINT_SMALL_INTERVAL_MS) } else { interval };
             let age = writer.active_since.map(|since| monotonic_now().saturating_duration_since(since));
+            let left = age.map_or(interval, |age| patience.saturating_sub(age).min(interval));
             if writer.is_stopping {
                 return Wakeup::Stop;
             }
-            if writer.is_checkpoint_due() || age.is_some_and(|age| age >= interval) {
+            if writer.is_checkpoint_due() || left.is_zero() {
                 return Wakeup::Work;
             }
-            let left = age.map_or(interval, |age| interval.saturating_sub(age));
             (writer, _) =
                 self.to_checkpointer.wait_timeout(writer, left).unwrap_or_else(PoisonError::into_inner);
         }

@@ -43,7 +43,7 @@ fn state() -> impl Strategy<Value = IncarnationRecord> {
     let heard = prop::collection::btree_map(any::<[u8; 32]>().prop_map(NodeId), report(), 0..4);
     let starts = prop::collection::vec(any::<u64>(), 0..4);
     (any::<(u64, u64)>(), saved, starts, heard).prop_map(|((number, id), saved, starts, heard)| {
-        IncarnationRecord { incarnation: IncarnationId { number, id }, saved, starts, heard }
+        IncarnationRecord { incarnation: IncarnationId { number, id }, saved, heard, starts }
     })
 }
 
@@ -88,10 +88,10 @@ fn the_bytes_of_the_file_never_change() {
     let incarnation = IncarnationId { number: 1, id: 9 };
     let check = |saved, expected: &str| {
         let heard = BTreeMap::from([(NodeId([4; 32]), example())]);
-        let bytes = IncarnationRecord { incarnation, saved, starts: vec![2, 300], heard }.encode();
-        let (body, _sum) = bytes.split_last_chunk::<4>().unwrap();
+        let bytes = IncarnationRecord { incarnation, saved, heard, starts: vec![2, 300] }.encode();
+        let (_sum, body) = bytes.split_first_chunk::<4>().unwrap();
         let node = "04".repeat(32);
-        assert_eq!(hex::encode(body), format!("5452504901{}{expected}0202ac0201{node}{REPORT}", "0109"));
+        assert_eq!(hex::encode(body), format!("5452504901{}{expected}01{node}{REPORT}0202ac02", "0109"));
     };
     check(SavedState::Verifying { since: example().stores, is_new: true }, "000103ac0201");
     check(SavedState::Lost(DataLoss::RolledBack { heard: 2, mine: 1 }), "01000201");
@@ -102,8 +102,8 @@ fn the_bytes_of_the_file_never_change() {
 
 #[test]
 fn a_file_of_a_newer_program_is_refused_by_its_format() {
-    let mut bytes = b"TRPI\x02".to_vec();
-    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    let body = b"TRPI\x02";
+    let bytes = [crc32c::crc32c(body).to_be_bytes().as_slice(), body].concat();
     assert_eq!(IncarnationRecord::decode(&bytes), Err(RecordError::Newer(2)));
 }
 

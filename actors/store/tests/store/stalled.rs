@@ -97,20 +97,22 @@ fn what_was_acknowledged_waits_in_the_journal_for_a_tree_that_is_full() {
 fn a_writer_that_waits_for_journal_space_fails_when_the_tree_is_full() {
     let store = store();
     let mut model = Model::default();
-    let wait_for_the_tree = || {
-        while store.journal_stats().lag_groups > 0 {
+    let wait_for_a_checkpoint = |lag_groups| {
+        while store.journal_stats().lag_groups >= lag_groups {
             std::thread::yield_now();
         }
+        store.checkpoint().unwrap();
     };
     std::thread::scope(|scope| {
         let checkpoints = scope.spawn(|| store.run_checkpoints());
         // More than a quarter of the journal triggers a checkpoint, which proves that the thread runs.
         (0..20).for_each(|n| commit(&store, &[model.put("p", &n.to_string(), Some(b"v"))]));
-        wait_for_the_tree();
+        wait_for_a_checkpoint(20);
         store.tree().is_full.store(true, Ordering::Release);
         assert_eq!(delete_until_refused(&store, &mut model), CommitError::DiskFull);
+        let lag_groups = store.journal_stats().lag_groups;
         store.tree().is_full.store(false, Ordering::Release);
-        wait_for_the_tree();
+        wait_for_a_checkpoint(lag_groups);
         commit(&store, &[model.put("p", "after", Some(b"v"))]);
         store.stop_background();
         checkpoints.join().unwrap().unwrap();
