@@ -1134,6 +1134,9 @@ pub const EXPIRY_UNIX_MS_MAX: u64 = 253_402_300_799_999;
 /// finds any costs a commit.
 pub const EXPIRY_PASS_INTERVAL_MS: u64 = 100;
 
+/// The same while no value is about to expire. Only a value with a shorter life is deleted later for that.
+pub const EXPIRY_IDLE_INTERVAL_MS: u64 = 1000;
+
 /// Time after a pass that failed. The next one counts all due values again.
 pub const EXPIRY_RETRY_MS: u64 = 1000;
 

@@ -8,6 +8,7 @@ pub use self::core::{DuePage, ExpiryPass};
 
 use actix::ArbiterHandle;
 use futures_util::future::join_all;
+use std::ops::ControlFlow;
 use std::time::Duration;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::ClusterTime;
@@ -15,11 +16,12 @@ use troupe_base::ids::NodeId;
 use troupe_base::job;
 use troupe_base::job::Progress;
 use troupe_base::limits::{
-    CLOCK_JUMP_MS_MIN, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS, EXPIRY_RETRY_MS,
+    CLOCK_JUMP_MS_MIN, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR,
+    EXPIRY_RECOUNT_MS, EXPIRY_RETRY_MS,
 };
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
-use troupe_store::{Store, StoreError, StoreSnapshot};
+use troupe_store::{Snapshot, Store, StoreError, StoreSnapshot};
 
 /// Counters of the deletion of expired values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -77,12 +79,23 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
             return Some(Duration::from_millis(EXPIRY_RETRY_MS));
         }
         progress.lock().lag_ms = 0;
-        Some(
-            (began + Duration::from_millis(EXPIRY_PASS_INTERVAL_MS))
-                .saturating_duration_since(monotonic_now()),
-        )
+        let soon = WallMs(now.0.saturating_add(EXPIRY_IDLE_INTERVAL_MS + EXPIRY_PASS_INTERVAL_MS));
+        let is_idle = announcer.is_none() && is_any_due(&**shards.store(), soon) == Ok(false);
+        let pause_ms = if is_idle { EXPIRY_IDLE_INTERVAL_MS } else { EXPIRY_PASS_INTERVAL_MS };
+        Some(Duration::from_millis(pause_ms).saturating_sub(began.elapsed()))
     })
     .await;
+}
+
+fn is_any_due(store: &dyn Store, at: WallMs) -> Result<bool, String> {
+    let mut is_any = false;
+    read(store, |snapshot| {
+        snapshot.scan_due(None, at, &mut |_| {
+            is_any = true;
+            ControlFlow::Break(())
+        })
+    })?;
+    Ok(is_any)
 }
 
 /// One pass over the store, whose totals leave out the rows that `counting` has passed. Returns the last error, if

@@ -19,7 +19,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX,
+    DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, LINK_TICK_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX,
 };
 
 /// Where an address comes from. That decides when it is forgotten.
@@ -389,9 +389,14 @@ impl Roster {
         dials
     }
 
-    /// Whether no other node and no address is known.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.targets.is_empty() && self.peers.is_empty()
+    /// How long [`Roster::due`] need not be called, unless a link or an address changes.
+    pub(crate) fn until_due(&self, now: Instant) -> Duration {
+        let attempts = self.targets.values().flat_map(|target| &target.attempts);
+        let pauses = attempts.filter_map(|attempt| match attempt.stage == DialStage::Idle {
+            true => attempt.due.checked_duration_since(now).filter(|pause| !pause.is_zero()),
+            false => Some(Duration::from_millis(LINK_TICK_MS)),
+        });
+        pauses.fold(Duration::from_millis(*DIAL_PAUSE_MS.end()), Duration::min)
     }
 
     /// Records that `peer` answered at the address of `dial`. Returns whether this connection is to become the link.

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use troupe_base::clock;
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX};
+use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX, LINK_TICK_MS};
 
 type PeerLinks = [Option<Arc<LinkHandle>>; 2];
 
@@ -50,6 +50,8 @@ pub(super) struct Hub {
     states: ArcSwap<BTreeMap<NodeId, LinkState>>,
     /// Whether `states` lags behind the roster.
     is_stale: AtomicBool,
+    /// The uptime in milliseconds from which stale `states` are published again.
+    publish_at_ms: AtomicU64,
     last_serial: AtomicU64,
     wanted: Notify,
     traffic: Counters,
@@ -93,6 +95,7 @@ impl Hub {
             routes: ArcSwap::default(),
             states: ArcSwap::from_pointee(states),
             is_stale: AtomicBool::new(false),
+            publish_at_ms: AtomicU64::new(0),
             last_serial: AtomicU64::new(0),
             wanted: Notify::new(),
             traffic: Counters::default(),
@@ -298,7 +301,17 @@ impl Hub {
         handle.ok_or_else(|| if self.is_stopping() { NotSent::Stopping } else { NotSent::NoLink })
     }
 
+    /// The states of the links, at most a tick old. The caller must not hold the roster.
     pub(super) fn states(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
+        if self.is_stale.load(Ordering::Relaxed) {
+            let now_ms = u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX);
+            if now_ms >= self.publish_at_ms.load(Ordering::Relaxed)
+                && self.is_stale.swap(false, Ordering::Relaxed)
+            {
+                self.publish_at_ms.store(now_ms + LINK_TICK_MS, Ordering::Relaxed);
+                self.publish(&self.roster());
+            }
+        }
         self.states.load_full()
     }
 
@@ -402,16 +415,9 @@ impl Hub {
         }
     }
 
-    /// Marks the link states for publication at the next tick.
+    /// Marks the link states as stale.
     pub(super) fn publish_soon(&self) {
         self.is_stale.store(true, Ordering::Relaxed);
-    }
-
-    /// Publishes the link states if they are marked as stale.
-    pub(super) fn publish_if_stale(&self) {
-        if self.is_stale.swap(false, Ordering::Relaxed) {
-            self.publish(&self.roster());
-        }
     }
 
     pub(super) fn publish(&self, roster: &Roster) {

@@ -33,21 +33,18 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>
     tokio::spawn(take_turns());
     let listening = tokio::spawn(answer_all(handshake.clone(), proven));
     let mut stopping = hub.subscribe_stopping();
-    let mut tick = tokio::time::interval(Duration::from_millis(LINK_TICK_MS));
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !hub.is_stopping() {
-        // Whatever adds the first peer or address also wants a dial.
-        let has_peers = !hub.roster().is_empty();
+        let now = clock::monotonic_now();
+        let due = hub.roster().due(now);
+        for dial in due {
+            tokio::spawn(dial_and_run(handshake.clone(), dial));
+        }
+        let pause = hub.roster().until_due(now);
         tokio::select! {
-            _ = tick.tick(), if has_peers => {}
+            () = tokio::time::sleep(pause) => {}
             () = hub.dial_wanted() => {}
             // An error means that the transport was dropped.
             changed = stopping.changed() => if changed.is_err() { break },
-        }
-        hub.publish_if_stale();
-        let due = hub.roster().due(clock::monotonic_now());
-        for dial in due {
-            tokio::spawn(dial_and_run(handshake.clone(), dial));
         }
     }
     // This also ends the thread `handshakes`, which closes the port.
@@ -55,7 +52,7 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>
     // Links end by themselves once their answers are sent.
     let all_over = async {
         while hub.has_links() {
-            tick.tick().await;
+            tokio::time::sleep(Duration::from_millis(LINK_TICK_MS)).await;
         }
     };
     if tokio::time::timeout(STOP_TIMEOUT, all_over).await.is_err() {
