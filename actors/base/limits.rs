@@ -595,9 +595,6 @@ pub const MEMBERS_MAX: usize = 16_384;
 /// the protocol tolerates.
 pub const MEMBERSHIP_INBOX_MAX: usize = 4096;
 
-/// Stores that a node may report; it has one. A report with more is ignored.
-pub const REPORTED_STORES_MAX: usize = 1024;
-
 /// Its own past starts that a node records, to detect that another process ran under its id. A peer's report that is
 /// more starts old proves nothing.
 pub const STARTS_REMEMBERED_MAX: usize = 256;

@@ -14,7 +14,6 @@ use actix::ArbiterHandle;
 use quotas::QuotaTracker;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
-use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
@@ -36,7 +35,7 @@ use troupe_shard::{MergeServer, ShardLimits, ShardParts, Shards};
 use troupe_store::lane::LaneHandle;
 use troupe_store::{Snapshot, Store, StoreError};
 use troupe_transactions::outcomes::keep_purging;
-use troupe_transport::{Environment, Peers, Services, Subsystem};
+use troupe_transport::{Peers, Services, Subsystem};
 
 /// A node's running actors. Cheap to clone.
 #[derive(Clone)]
@@ -211,19 +210,10 @@ async fn start_control(
         node_key: settings.node_key,
         first_parameters: settings.first_parameters.clone(),
         token_key: rng.random(),
-        incarnation: incarnation_of(&(stores.positions)()),
+        incarnation: Incarnation((stores.positions)().id),
         has_peers: settings.has_peers,
     };
     Ok(Control::start(&rows, lane.clone(), Arc::clone(peers), on_cluster, options).await?)
-}
-
-/// Identifies the node's store. A recreated store gives the node a new incarnation.
-fn incarnation_of(stores: &[Environment]) -> Incarnation {
-    let mut hasher = Sha256::new();
-    stores.iter().for_each(|store| hasher.update(store.id.to_be_bytes()));
-    let mut number = [0; 8];
-    number.copy_from_slice(&hasher.finalize()[..8]);
-    Incarnation(u64::from_be_bytes(number))
 }
 
 fn start_entropy(

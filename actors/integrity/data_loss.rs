@@ -99,10 +99,10 @@ impl DataLossStatus {
         &self,
         opened: OpenedIncarnation,
         peers: Peers,
-        stores: CommitPositions,
+        store: CommitPositions,
     ) -> impl Future<Output = ()> + use<> {
         let wrap = |message| Message::Incarnation(message).encode();
-        opened.start(IncarnationParts { peers, wrap, stores, shards: Arc::new(self.clone()) });
+        opened.start(IncarnationParts { peers, wrap, store, shards: Arc::new(self.clone()) });
         self.incarnation.set_replicas(self.other_replicas()).await;
         // The control plane must know this before it contacts any peer.
         let forwarded = Forwarded::of(self, None);

@@ -379,8 +379,9 @@ impl EngineThreads {
 /// Also records that the node is verifying its data, which must precede any commit.
 fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, NodeError> {
     let store = Arc::clone(&lane.store);
-    let positions = Arc::new(move || {
-        vec![Environment { id: store.environment_number(), sequence: store.last_commit().sequence }]
+    let positions = Arc::new(move || Environment {
+        id: store.environment_number(),
+        sequence: store.last_commit().sequence,
     });
     let incarnation = OpenedIncarnation::open(dir, positions(), rpc.boot(), rand::random())?;
     Ok(EngineStores {

@@ -329,7 +329,7 @@ impl Node {
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
         let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
         let (disk, lane) = SlowDisk::before(lane.recipient());
-        let positions = move || vec![Environment { id: number, sequence: 0 }];
+        let positions = move || Environment { id: number, sequence: 0 };
         let stores = EngineStores {
             store: Arc::clone(&store) as _,
             lane: LaneHandle::new(lane),

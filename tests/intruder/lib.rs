@@ -14,7 +14,7 @@ use troupe_membership as membership;
 use troupe_membership::incarnation::{self, CommitReport, IncarnationId};
 use troupe_shard::message::MergeRequest;
 use troupe_shard::{ItemState, States};
-use troupe_transport::{Refusal, Subsystem};
+use troupe_transport::{Environment, Refusal, Subsystem};
 
 /// The partition key and the sort key of the item that is forged.
 pub const FORGED: &str = "forged";
@@ -60,8 +60,11 @@ pub fn forge(addr: SocketAddr, secret: &str, bucket: &str) -> Option<Vec<String>
     let deleted = ControlState { buckets: [(bucket, Lifetime::Deleted)].into(), ..ControlState::default() };
     tell(&mut member, ControlMessage::Rows { is_broadcast: true, rows: deleted.to_rows() });
     tell(&mut member, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect() });
-    let memory =
-        CommitReport { incarnation: IncarnationId { number: 99, id: 1 }, boot: 1, stores: Vec::new() };
+    let memory = CommitReport {
+        incarnation: IncarnationId { number: 99, id: 1 },
+        boot: 1,
+        store: Environment { id: 1, sequence: 1 },
+    };
     let loss = membership::Message::Incarnation(incarnation::Message::Contradiction(memory)).encode();
     member.say(&[&[TELL, Subsystem::Membership as u8][..], &loss].concat());
     let requests = requests(bucket);

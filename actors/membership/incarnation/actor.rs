@@ -28,16 +28,16 @@ const TICK: Duration = Duration::from_secs(1);
 /// Encodes a message for the membership subsystem, which carries it.
 pub type EncodeMessage = fn(super::Message) -> Bytes;
 
-/// Returns this node's stores with their newest durable commits.
-pub type CommitPositions = Arc<dyn Fn() -> Vec<Environment> + Send + Sync>;
+/// Returns this node's store with its newest durable commit.
+pub type CommitPositions = Arc<dyn Fn() -> Environment + Send + Sync>;
 
 /// What the incarnation actor depends on.
 pub struct IncarnationParts {
     pub peers: Peers,
     /// The message encoder.
     pub wrap: EncodeMessage,
-    /// This node's stores.
-    pub stores: CommitPositions,
+    /// This node's store.
+    pub store: CommitPositions,
     pub shards: Arc<dyn LocalShards>,
 }
 
@@ -69,7 +69,7 @@ impl OpenedIncarnation {
     /// [`IncarnationError`]; the node must not start then.
     pub fn open(
         home: &Path,
-        stores: Vec<Environment>,
+        store: Environment,
         boot: u64,
         fresh_id: u64,
     ) -> Result<OpenedIncarnation, IncarnationError> {
@@ -82,15 +82,15 @@ impl OpenedIncarnation {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(IncarnationError::Io { path, source }),
         };
-        let core = IncarnationCore::new(kept, stores, boot, fresh_id);
+        let core = IncarnationCore::new(kept, store, boot, fresh_id);
         let file = WholeFile::new(home, FILE);
         file.save(core.state().encode()).map_err(|source| IncarnationError::Io { path, source })?;
         Ok(OpenedIncarnation::new(core, Some(file)))
     }
 
-    /// The first run of a node whose stores are in memory. Its record is in memory, too.
-    pub fn in_memory(stores: Vec<Environment>, boot: u64, fresh_id: u64) -> OpenedIncarnation {
-        OpenedIncarnation::new(IncarnationCore::new(None, stores, boot, fresh_id), None)
+    /// The first run of a node whose store is in memory. Its record is in memory, too.
+    pub fn in_memory(store: Environment, boot: u64, fresh_id: u64) -> OpenedIncarnation {
+        OpenedIncarnation::new(IncarnationCore::new(None, store, boot, fresh_id), None)
     }
 
     fn new(core: IncarnationCore, file: Option<WholeFile>) -> OpenedIncarnation {
@@ -120,7 +120,7 @@ impl OpenedIncarnation {
 /// Runs an [`IncarnationCore`].
 struct IncarnationActor {
     core: IncarnationCore,
-    /// `None` if the stores are in memory.
+    /// `None` if the store is in memory.
     file: Option<WholeFile>,
     parts: IncarnationParts,
     status: Arc<ArcSwap<IncarnationStatus>>,
@@ -159,7 +159,7 @@ impl IncarnationActor {
     }
 
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
-        let effects = self.core.step(&(self.parts.stores)(), event);
+        let effects = self.core.step((self.parts.store)(), event);
         for effect in effects {
             match effect {
                 Effect::Send { to, message } => {

@@ -66,7 +66,7 @@ pub struct IncarnationCore {
     /// The seed of the next incarnation's id.
     fresh_id: u64,
     state: IncarnationRecord,
-    stores: Vec<Environment>,
+    store: Environment,
     replicas: BTreeSet<BTreeSet<NodeId>>,
     linked: BTreeSet<NodeId>,
     /// Peers whose link went down or was replaced since this start. Their acknowledgements may come from an earlier
@@ -98,22 +98,21 @@ pub struct IncarnationCore {
 impl IncarnationCore {
     /// The core for a node's `boot`-th start. `kept` is its saved record, and `fresh_id` is random.
     ///
-    /// [`IncarnationCore::state`] must be made durable before anything is committed to the stores.
+    /// [`IncarnationCore::state`] must be made durable before anything is committed to the store.
     pub fn new(
         kept: Option<IncarnationRecord>,
-        stores: Vec<Environment>,
+        store: Environment,
         boot: u64,
         fresh_id: u64,
     ) -> IncarnationCore {
-        let has_nothing = stores.iter().all(|store| store.sequence == 0);
         let mut state = kept.map_or_else(
             || IncarnationRecord {
                 incarnation: IncarnationId { number: 0, id: fresh_id },
-                saved: SavedState::Verifying { since: stores.clone(), is_new: has_nothing },
+                saved: SavedState::Verifying { since: store, is_new: store.sequence == 0 },
                 heard: BTreeMap::new(),
                 starts: Vec::new(),
             },
-            |kept| resumed(kept, &stores),
+            |kept| resumed(kept, store),
         );
         state.started(boot);
         let is_recovery_pending = matches!(state.saved, SavedState::Lost(_));
@@ -121,7 +120,7 @@ impl IncarnationCore {
             boot,
             fresh_id: fresh_id.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1),
             state,
-            stores,
+            store,
             replicas: BTreeSet::new(),
             linked: BTreeSet::new(),
             reconnected: BTreeSet::new(),
@@ -164,9 +163,9 @@ impl IncarnationCore {
         self.linked.contains(&peer)
     }
 
-    /// Handles one event. `stores` are this node's stores with their newest durable commits.
-    pub fn step(&mut self, stores: &[Environment], event: Event) -> Vec<Effect> {
-        self.stores = stores.to_vec();
+    /// Handles one event. `store` is this node's store with its newest durable commit.
+    pub fn step(&mut self, store: Environment, event: Event) -> Vec<Effect> {
+        self.store = store;
         let mut effects = Vec::new();
         match event {
             Event::Replicas(replicas) => {
@@ -220,11 +219,11 @@ impl IncarnationCore {
 
     /// This node's report. While verifying, it reports the commits that it had when verification began.
     fn report(&self) -> CommitReport {
-        let stores = match &self.state.saved {
-            SavedState::Verifying { since, .. } => since.clone(),
-            SavedState::Lost(_) | SavedState::Intact { .. } => self.stores.clone(),
+        let store = match &self.state.saved {
+            SavedState::Verifying { since, .. } => *since,
+            SavedState::Lost(_) | SavedState::Intact { .. } => self.store,
         };
-        CommitReport { incarnation: self.state.incarnation, boot: self.boot, stores }
+        CommitReport { incarnation: self.state.incarnation, boot: self.boot, store }
     }
 
     fn query(&self) -> Message {
@@ -289,7 +288,7 @@ impl IncarnationCore {
         let known = self.state.heard.len();
         match self.state.heard.entry(from) {
             Entry::Occupied(heard) if *heard.get() == report => {}
-            Entry::Occupied(heard) if heard.get().contradicts(report.incarnation, &report.stores) => {
+            Entry::Occupied(heard) if heard.get().contradicts(report.incarnation, report.store) => {
                 let message = Message::Contradiction(heard.get().clone());
                 effects.push(Effect::Send { to: from, message });
             }
@@ -332,7 +331,7 @@ impl IncarnationCore {
     }
 
     fn become_intact(&mut self, effects: &mut Vec<Effect>) {
-        self.state.saved = SavedState::Intact { stores: self.stores.clone() };
+        self.state.saved = SavedState::Intact { store: self.store };
         self.is_state_durable = is_on(Mutation::CommitsReportedBeforeDurable);
         effects.push(Effect::Publish(DataState::Intact));
         self.save(effects);
@@ -341,9 +340,12 @@ impl IncarnationCore {
     fn lose(&mut self, heard: &CommitReport, effects: &mut Vec<Effect>) {
         let is_new = matches!(self.state.saved, SavedState::Verifying { is_new: true, .. });
         let report = self.report();
-        let loss = match heard.contradicts(report.incarnation, &report.stores) {
+        let loss = match heard.contradicts(report.incarnation, report.store) {
             _ if is_new => DataLoss::Wiped,
-            true => rolled_back(heard, &report.stores),
+            true => {
+                let mine = if heard.store.id == report.store.id { report.store.sequence } else { 0 };
+                DataLoss::RolledBack { heard: heard.store.sequence, mine }
+            }
             false => DataLoss::Copied,
         };
         coverage::reach_if(Situation::PeerRevealsRollback, || matches!(loss, DataLoss::RolledBack { .. }));
@@ -434,36 +436,23 @@ impl IncarnationCore {
 }
 
 /// The record at the next start. A node that was intact must verify its data again.
-fn resumed(kept: IncarnationRecord, stores: &[Environment]) -> IncarnationRecord {
+fn resumed(kept: IncarnationRecord, store: Environment) -> IncarnationRecord {
     let saved = match kept.saved {
         SavedState::Lost(_) if is_on(Mutation::LossForgottenByRestart) => {
-            SavedState::Verifying { since: stores.to_vec(), is_new: false }
+            SavedState::Verifying { since: store, is_new: false }
         }
         SavedState::Lost(loss) => SavedState::Lost(loss),
         SavedState::Verifying { since, is_new } if !is_on(Mutation::AskingSinceTheLastStart) => {
             coverage::reach(Situation::RestartBeforeLossIsDecided);
-            let has = |had: &Environment| stores.iter().any(|store| store.id == had.id);
-            let is_new = is_new || !since.iter().all(has);
-            // A store may have been rolled back since.
-            let earlier = |store: &Environment| {
-                let had = since.iter().find(|had| had.id == store.id).map_or(0, |had| had.sequence);
-                Environment { id: store.id, sequence: store.sequence.min(had) }
-            };
-            SavedState::Verifying { since: stores.iter().map(earlier).collect(), is_new }
+            // The store may have been rolled back or replaced since.
+            let is_same = since.id == store.id;
+            let sequence = if is_same { store.sequence.min(since.sequence) } else { 0 };
+            SavedState::Verifying { since: Environment { sequence, ..store }, is_new: is_new || !is_same }
         }
-        SavedState::Verifying { .. } => SavedState::Verifying { since: stores.to_vec(), is_new: false },
-        SavedState::Intact { stores: had } => {
-            let has = |had: &Environment| stores.iter().any(|store| store.id == had.id);
-            SavedState::Verifying { since: stores.to_vec(), is_new: !had.iter().all(has) }
+        SavedState::Verifying { .. } => SavedState::Verifying { since: store, is_new: false },
+        SavedState::Intact { store: had } => {
+            SavedState::Verifying { since: store, is_new: had.id != store.id }
         }
     };
     IncarnationRecord { saved, ..kept }
-}
-
-/// Describes the rollback by the store that is farthest behind.
-fn rolled_back(heard: &CommitReport, stores: &[Environment]) -> DataLoss {
-    let mine = |id| stores.iter().find(|own| own.id == id).map_or(0, |own| own.sequence);
-    let pairs = heard.stores.iter().map(|store| (store.sequence, mine(store.id)));
-    let (heard, mine) = pairs.max_by_key(|(heard, mine)| heard.saturating_sub(*mine)).unwrap_or_default();
-    DataLoss::RolledBack { heard, mine }
 }

@@ -6,13 +6,13 @@
 //!   1 Reply          0, or 1 ‖ report ‖ lost u8
 //!   2 Heartbeat      report
 //!   3 Contradiction  report
-//! report = incarnation number varint ‖ its id varint ‖ boot varint ‖ count varint ‖ count × (store id varint ‖ sequence varint)
+//! report = incarnation number varint ‖ its id varint ‖ boot varint ‖ store id varint ‖ sequence varint
 //! ```
 //!
 //! The order of the variants is the wire format: only append.
 
 use serde::{Deserialize, Serialize};
-use troupe_base::limits::{REPORTED_STORES_MAX, STARTS_REMEMBERED_MAX};
+use troupe_base::limits::STARTS_REMEMBERED_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_transport::Environment;
 
@@ -42,16 +42,9 @@ pub struct QueryReply {
 }
 
 impl Message {
-    /// Whether the message lists no more stores and starts than a node can have.
+    /// Whether the message lists no more starts than a node can have.
     pub fn is_within_bounds(&self) -> bool {
-        let report = match self {
-            Message::Query { starts, .. } if starts.len() > STARTS_REMEMBERED_MAX => return false,
-            Message::Query { report, .. } | Message::Heartbeat(report) | Message::Contradiction(report) => {
-                Some(report)
-            }
-            Message::Reply(answer) => answer.heard.as_ref(),
-        };
-        report.is_none_or(|report| report.stores.len() <= REPORTED_STORES_MAX)
+        !matches!(self, Message::Query { starts, .. } if starts.len() > STARTS_REMEMBERED_MAX)
     }
 }
 
@@ -69,15 +62,15 @@ pub struct IncarnationId {
 pub struct CommitReport {
     pub incarnation: IncarnationId,
     pub boot: u64,
-    /// Its stores with their newest durable commits, by lane.
-    pub stores: Vec<Environment>,
+    /// Its store with the newest durable commit.
+    pub store: Environment,
 }
 
 impl CommitReport {
     /// Whether the node that sent this report can still have all of it, given its `later` report and the `starts` that
     /// its disk records.
     pub(super) fn is_continued_by(&self, later: &CommitReport, starts: &[u64]) -> bool {
-        let has_commits = !self.contradicts(later.incarnation, &later.stores);
+        let has_commits = !self.contradicts(later.incarnation, later.store);
         // A run that the disk does not know may have acknowledged writes, whatever the commit numbers are.
         let is_forgotten =
             starts.len() == STARTS_REMEMBERED_MAX && starts.iter().all(|start| self.boot < *start);
@@ -86,13 +79,11 @@ impl CommitReport {
             && (has_run || is_on(Mutation::RunOfACopyIgnored))
     }
 
-    /// Whether a node that sent this report has lost data, given that it has `incarnation` and `stores` now.
-    pub(super) fn contradicts(&self, incarnation: IncarnationId, stores: &[Environment]) -> bool {
+    /// Whether a node that sent this report has lost data, given that it has `incarnation` and `store` now.
+    pub(super) fn contradicts(&self, incarnation: IncarnationId, store: Environment) -> bool {
         if self.incarnation != incarnation {
             return self.incarnation.number >= incarnation.number;
         }
-        self.stores.iter().any(|heard| {
-            stores.iter().find(|own| own.id == heard.id).is_none_or(|own| own.sequence < heard.sequence)
-        })
+        self.store.id != store.id || self.store.sequence > store.sequence
     }
 }

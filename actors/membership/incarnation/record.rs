@@ -4,9 +4,9 @@
 //! ```text
 //! CRC32C of the rest, u32 BE ‖ "TRPI" ‖ format u8 ‖ incarnation ‖ saved ‖ count varint ‖ count × (node [32] ‖ report) ‖ starts
 //!
-//! saved = 0 ‖ stores ‖ is_new u8   verifying, since it had these stores
+//! saved = 0 ‖ store ‖ is_new u8   verifying, since it had this store
 //!       | 1 ‖ loss                 lost data, and has not recovered
-//!       | 2 ‖ stores               intact, with these stores
+//!       | 2 ‖ store               intact, with this store
 //! starts = count varint ‖ count × boot varint   the latest, the present one last
 //! ```
 
@@ -28,15 +28,15 @@ pub enum SavedState {
     /// It was verifying its data.
     Verifying {
         /// Its commits when verification began.
-        since: Vec<Environment>,
-        /// Whether its stores were empty then.
+        since: Environment,
+        /// Whether its store was empty then.
         is_new: bool,
     },
     /// It had lost data.
     Lost(DataLoss),
     Intact {
         /// A lower bound of its commits.
-        stores: Vec<Environment>,
+        store: Environment,
     },
 }
 
@@ -104,7 +104,7 @@ pub enum DataLoss {
         /// The newest local commit.
         mine: u64,
     },
-    /// The stores are new, but a peer has a record of this node.
+    /// The store is new, but a peer has a record of this node.
     Wiped,
     /// A peer recorded a run that this disk does not know: the disk is older, or a copy of it ran.
     Copied,

@@ -24,7 +24,7 @@ pub(crate) fn measure(count: usize) -> Figures {
     let memory = CommitReport {
         incarnation: IncarnationId { number: 1, id: u64::MAX },
         boot: 1_700_000_000_000,
-        stores: vec![Environment { id: u64::MAX, sequence: 1 << 40 }],
+        store: Environment { id: u64::MAX, sequence: 1 << 40 },
     };
     let pulse = troupe_membership::Message::Incarnation(Message::Heartbeat(memory)).encode().len();
     vec![

@@ -12,24 +12,24 @@ const B: NodeId = NodeId([2; 32]);
 const C: NodeId = NodeId([3; 32]);
 const INCARNATION: IncarnationId = IncarnationId { number: 4, id: 77 };
 
-fn stores(sequence: u64) -> Vec<Environment> {
-    vec![Environment { id: 5, sequence }]
+fn store(sequence: u64) -> Environment {
+    Environment { id: 5, sequence }
 }
 
 fn report(incarnation: IncarnationId, sequence: u64) -> CommitReport {
-    CommitReport { incarnation, boot: 1, stores: stores(sequence) }
+    CommitReport { incarnation, boot: 1, store: store(sequence) }
 }
 
 /// A node that was intact, starts at this commit, and shares its shards with B and C.
 fn started(sequence: u64) -> IncarnationCore {
-    let saved = SavedState::Intact { stores: stores(1) };
+    let saved = SavedState::Intact { store: store(1) };
     let kept = IncarnationRecord { incarnation: INCARNATION, saved, starts: vec![1], heard: BTreeMap::new() };
     with(Some(kept), sequence)
 }
 
 fn with(kept: Option<IncarnationRecord>, sequence: u64) -> IncarnationCore {
-    let mut core = IncarnationCore::new(kept, stores(sequence), 2, 1);
-    core.step(&stores(sequence), Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])])));
+    let mut core = IncarnationCore::new(kept, store(sequence), 2, 1);
+    core.step(store(sequence), Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])])));
     core
 }
 
@@ -43,7 +43,7 @@ fn answer(from: NodeId, heard: Option<CommitReport>) -> Event {
 
 /// Ticks for as long as a node waits for silent peers.
 fn wait(core: &mut IncarnationCore, sequence: u64) -> Vec<Effect> {
-    (0..ANSWERS_AWAITED_TICKS).flat_map(|_| core.step(&stores(sequence), Event::Tick)).collect()
+    (0..ANSWERS_AWAITED_TICKS).flat_map(|_| core.step(store(sequence), Event::Tick)).collect()
 }
 
 /// Regression: B had been cut off and did not know the lost commit. It replied first, and the node voted until C
@@ -53,9 +53,9 @@ fn a_node_waits_for_peers_that_may_know_a_later_commit() {
     let mut core = started(10);
     // The wait only begins once a majority has replied.
     wait(&mut core, 10);
-    core.step(&stores(10), answer(B, Some(report(INCARNATION, 9))));
+    core.step(store(10), answer(B, Some(report(INCARNATION, 9))));
     assert_eq!(core.data_state(), DataState::Verifying);
-    core.step(&stores(10), answer(C, Some(report(INCARNATION, 11))));
+    core.step(store(10), answer(C, Some(report(INCARNATION, 11))));
     assert_eq!(core.data_state(), DataState::Lost(DataLoss::RolledBack { heard: 11, mine: 10 }));
 }
 
@@ -65,8 +65,8 @@ fn a_node_whose_disk_went_back_votes_neither_before_the_replies_nor_after_them()
         turn_on(mutation);
         let mut core = started(10);
         let before = core.data_state().may_vote();
-        core.step(&stores(10), answer(B, None));
-        core.step(&stores(10), answer(C, Some(report(INCARNATION, 11))));
+        core.step(store(10), answer(B, None));
+        core.step(store(10), answer(C, Some(report(INCARNATION, 11))));
         (before, core.data_state().may_vote())
     };
     assert_eq!(votes(None), (false, false));
@@ -80,17 +80,17 @@ fn a_node_whose_disk_went_back_votes_neither_before_the_replies_nor_after_them()
 #[test]
 fn a_new_incarnation_is_announced_before_its_recovery_and_saved_at_once_by_the_peer() {
     let mut clone = started(10);
-    clone.step(&stores(10), Event::LinkUp(B));
-    clone.step(&stores(10), answer(B, Some(report(INCARNATION, 11))));
+    clone.step(store(10), Event::LinkUp(B));
+    clone.step(store(10), answer(B, Some(report(INCARNATION, 11))));
     let announced = CommitReport { boot: 2, ..report(clone.state().incarnation, 10) };
     let message = Message::Heartbeat(announced.clone());
-    let effects = clone.step(&stores(10), Event::Saved);
+    let effects = clone.step(store(10), Event::Saved);
     assert_eq!(effects, [Effect::Send { to: B, message: message.clone() }, Effect::Recover]);
 
     let mut peer = started(10);
     let of_original = Message::Heartbeat(report(INCARNATION, 11));
-    assert_eq!(peer.step(&stores(10), Event::Received { from: C, message: of_original }), []);
-    let effects = peer.step(&stores(10), Event::Received { from: C, message });
+    assert_eq!(peer.step(store(10), Event::Received { from: C, message: of_original }), []);
+    let effects = peer.step(store(10), Event::Received { from: C, message });
     assert_eq!(effects, [Effect::Save(peer.state().clone())]);
     assert_eq!(peer.state().heard[&C], announced);
 }
@@ -98,97 +98,97 @@ fn a_new_incarnation_is_announced_before_its_recovery_and_saved_at_once_by_the_p
 #[test]
 fn both_answers_of_two_peers_settle_it_at_once() {
     let mut core = started(10);
-    core.step(&stores(10), answer(B, Some(report(INCARNATION, 10))));
-    core.step(&stores(10), answer(C, None));
+    core.step(store(10), answer(B, Some(report(INCARNATION, 10))));
+    core.step(store(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact);
 }
 
 #[test]
 fn one_answer_of_two_peers_makes_a_majority_with_the_node_itself() {
     let mut core = started(10);
-    core.step(&stores(12), answer(B, Some(report(INCARNATION, 10))));
+    core.step(store(12), answer(B, Some(report(INCARNATION, 10))));
     assert_eq!(core.data_state(), DataState::Verifying);
     let effects = wait(&mut core, 12);
     let saved = core.state().clone();
-    assert_eq!(saved.saved, SavedState::Intact { stores: stores(12) });
+    assert_eq!(saved.saved, SavedState::Intact { store: store(12) });
     assert_eq!(effects, [Effect::Publish(DataState::Intact), Effect::Save(saved)]);
 }
 
 #[test]
 fn one_record_of_a_later_commit_outweighs_all_other_replies() {
     let mut core = started(10);
-    core.step(&stores(10), answer(B, None));
-    core.step(&stores(10), Event::Saved);
-    let effects = core.step(&stores(10), answer(C, Some(report(INCARNATION, 11))));
+    core.step(store(10), answer(B, None));
+    core.step(store(10), Event::Saved);
+    let effects = core.step(store(10), answer(C, Some(report(INCARNATION, 11))));
     let lost = DataState::Lost(DataLoss::RolledBack { heard: 11, mine: 10 });
     let saved = core.state().clone();
     assert_eq!(saved.incarnation.number, 5, "a new incarnation");
     assert_eq!(effects, [Effect::Publish(lost), Effect::Save(saved)]);
-    assert_eq!(core.step(&stores(10), Event::Recovered), [], "nothing was compared since");
-    assert_eq!(core.step(&stores(10), Event::Saved), [Effect::Recover]);
-    let effects = core.step(&stores(20), Event::Recovered);
+    assert_eq!(core.step(store(10), Event::Recovered), [], "nothing was compared since");
+    assert_eq!(core.step(store(10), Event::Saved), [Effect::Recover]);
+    let effects = core.step(store(20), Event::Recovered);
     assert_eq!(effects[0], Effect::Publish(DataState::Intact));
 }
 
 #[test]
 fn commits_during_verification_do_not_hide_a_loss() {
     let mut core = started(10);
-    let effects = core.step(&stores(100), answer(B, Some(report(INCARNATION, 50))));
+    let effects = core.step(store(100), answer(B, Some(report(INCARNATION, 50))));
     assert_eq!(effects[0], Effect::Publish(DataState::Lost(DataLoss::RolledBack { heard: 50, mine: 10 })));
     // Nor does another start.
     let mut core = with(Some(started(10).state().clone()), 100);
-    let effects = core.step(&stores(100), answer(B, Some(report(INCARNATION, 50))));
+    let effects = core.step(store(100), answer(B, Some(report(INCARNATION, 50))));
     assert_eq!(effects[0], Effect::Publish(DataState::Lost(DataLoss::RolledBack { heard: 50, mine: 10 })));
 }
 
 #[test]
 fn an_empty_disk_is_a_loss_only_if_peers_know_the_node() {
     let empty = || {
-        let mut core = IncarnationCore::new(None, stores(0), 2, 1);
-        core.step(&stores(0), Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])])));
+        let mut core = IncarnationCore::new(None, store(0), 2, 1);
+        core.step(store(0), Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])])));
         core
     };
     let mut wiped = empty();
-    wiped.step(&stores(3), answer(B, Some(report(INCARNATION, 50))));
+    wiped.step(store(3), answer(B, Some(report(INCARNATION, 50))));
     assert_eq!(wiped.data_state(), DataState::Lost(DataLoss::Wiped));
     assert_eq!(wiped.state().incarnation.number, INCARNATION.number + 1);
     let mut fresh = empty();
-    fresh.step(&stores(3), answer(B, None));
-    fresh.step(&stores(3), answer(C, None));
+    fresh.step(store(3), answer(B, None));
+    fresh.step(store(3), answer(C, None));
     assert_eq!(fresh.data_state(), DataState::Intact);
 }
 
 #[test]
 fn recovery_waits_until_the_node_knows_its_shards() {
-    let mut wiped = IncarnationCore::new(None, stores(0), 2, 1);
-    wiped.step(&stores(0), answer(B, Some(report(INCARNATION, 50))));
-    assert_eq!(wiped.step(&stores(0), Event::Saved), [], "it has no layout: there is nothing to compare");
-    assert_eq!(wiped.step(&stores(0), Event::Recovered), []);
+    let mut wiped = IncarnationCore::new(None, store(0), 2, 1);
+    wiped.step(store(0), answer(B, Some(report(INCARNATION, 50))));
+    assert_eq!(wiped.step(store(0), Event::Saved), [], "it has no layout: there is nothing to compare");
+    assert_eq!(wiped.step(store(0), Event::Recovered), []);
     let replicas = || Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])]));
-    wiped.step(&stores(1), replicas());
-    assert!(wiped.step(&stores(1), Event::Tick).contains(&Effect::Recover));
+    wiped.step(store(1), replicas());
+    assert!(wiped.step(store(1), Event::Tick).contains(&Effect::Recover));
     // The layout may come in pieces.
-    wiped.step(&stores(1), replicas());
-    assert_eq!(wiped.step(&stores(1), Event::Recovered), []);
-    assert!(wiped.step(&stores(1), Event::Tick).contains(&Effect::Recover));
-    wiped.step(&stores(2), Event::Recovered);
+    wiped.step(store(1), replicas());
+    assert_eq!(wiped.step(store(1), Event::Recovered), []);
+    assert!(wiped.step(store(1), Event::Tick).contains(&Effect::Recover));
+    wiped.step(store(2), Event::Recovered);
     assert_eq!(wiped.data_state(), DataState::Intact);
 }
 
 #[test]
 fn a_node_that_holds_its_shards_alone_is_intact_at_once() {
-    let mut core = IncarnationCore::new(None, stores(9), 1, 1);
-    core.step(&stores(9), Event::Replicas(BTreeSet::from([BTreeSet::new()])));
+    let mut core = IncarnationCore::new(None, store(9), 1, 1);
+    core.step(store(9), Event::Replicas(BTreeSet::from([BTreeSet::new()])));
     assert_eq!(core.data_state(), DataState::Intact);
 }
 
 #[test]
 fn a_node_without_shards_keeps_its_replies_until_it_gets_shards() {
-    let mut core = IncarnationCore::new(None, stores(0), 1, 1);
-    core.step(&stores(0), Event::LinkUp(B));
-    core.step(&stores(0), answer(B, None));
+    let mut core = IncarnationCore::new(None, store(0), 1, 1);
+    core.step(store(0), Event::LinkUp(B));
+    core.step(store(0), answer(B, None));
     assert_eq!(core.data_state(), DataState::Verifying);
-    core.step(&stores(1), Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])])));
+    core.step(store(1), Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])])));
     wait(&mut core, 1);
     assert_eq!(core.data_state(), DataState::Intact);
 }
@@ -197,9 +197,9 @@ fn a_node_without_shards_keeps_its_replies_until_it_gets_shards() {
 fn the_reply_of_a_peer_that_lost_data_does_not_count() {
     let mut core = started(10);
     let message = Message::Reply(QueryReply { heard: None, is_lost: true });
-    core.step(&stores(10), Event::Received { from: B, message });
+    core.step(store(10), Event::Received { from: B, message });
     assert_eq!(core.data_state(), DataState::Verifying);
-    core.step(&stores(10), answer(C, None));
+    core.step(store(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact);
 }
 
@@ -207,10 +207,10 @@ fn the_reply_of_a_peer_that_lost_data_does_not_count() {
 fn a_peer_that_lost_data_vouches_for_reports_received_since() {
     let mut core = started(10);
     let delivery = |from, message| Event::Received { from, message };
-    core.step(&stores(10), delivery(B, Message::Heartbeat(report(INCARNATION, 30))));
-    core.step(&stores(10), answer(C, Some(report(INCARNATION, 50))));
+    core.step(store(10), delivery(B, Message::Heartbeat(report(INCARNATION, 30))));
+    core.step(store(10), answer(C, Some(report(INCARNATION, 50))));
     assert!(matches!(core.data_state(), DataState::Lost(_)));
-    let mut answered = |question| core.step(&stores(10), delivery(B, query(question)));
+    let mut answered = |question| core.step(store(10), delivery(B, query(question)));
     let answer = |heard: Option<CommitReport>, is_lost| {
         [Effect::Send { to: B, message: Message::Reply(QueryReply { heard, is_lost }) }]
     };
@@ -219,8 +219,8 @@ fn a_peer_that_lost_data_vouches_for_reports_received_since() {
         answer(None, true),
         "what it had heard may be as old as its disk"
     );
-    core.step(&stores(10), delivery(B, Message::Heartbeat(report(INCARNATION, 31))));
-    let effects = core.step(&stores(10), delivery(B, query(report(INCARNATION, 31))));
+    core.step(store(10), delivery(B, Message::Heartbeat(report(INCARNATION, 31))));
+    let effects = core.step(store(10), delivery(B, query(report(INCARNATION, 31))));
     assert_eq!(effects, answer(Some(report(INCARNATION, 31)), false));
 }
 
@@ -234,21 +234,21 @@ fn a_restarted_peer_is_answered_once_its_acks_are_void() {
     for has_asked in [true, false] {
         let mut core = started(10);
         if has_asked {
-            let effects = core.step(&stores(10), question(1));
+            let effects = core.step(store(10), question(1));
             assert_eq!(effects, std::slice::from_ref(&delivery), "it acknowledged nothing in another start");
         }
-        core.step(&stores(10), Event::LinkDown(B));
-        core.step(&stores(10), Event::LinkUp(B));
-        assert_eq!(core.step(&stores(10), question(2)), [Effect::VoidAcks(B)]);
-        assert_eq!(core.step(&stores(10), question(2)), [], "it asks every second");
-        assert_eq!(core.step(&stores(10), Event::AcksVoided(B)), std::slice::from_ref(&delivery));
-        assert_eq!(core.step(&stores(10), question(2)), std::slice::from_ref(&delivery));
+        core.step(store(10), Event::LinkDown(B));
+        core.step(store(10), Event::LinkUp(B));
+        assert_eq!(core.step(store(10), question(2)), [Effect::VoidAcks(B)]);
+        assert_eq!(core.step(store(10), question(2)), [], "it asks every second");
+        assert_eq!(core.step(store(10), Event::AcksVoided(B)), std::slice::from_ref(&delivery));
+        assert_eq!(core.step(store(10), question(2)), std::slice::from_ref(&delivery));
     }
     let mut core = started(10);
-    core.step(&stores(10), Event::LinkDown(B));
-    core.step(&stores(10), Event::LinkUp(B));
+    core.step(store(10), Event::LinkDown(B));
+    core.step(store(10), Event::LinkUp(B));
     turn_on(Some(Mutation::NewIncarnationNotAnnounced));
-    assert_ne!(core.step(&stores(10), question(2)), [Effect::VoidAcks(B)], "the mutation is caught");
+    assert_ne!(core.step(store(10), question(2)), [Effect::VoidAcks(B)], "the mutation is caught");
     turn_on(None);
 }
 
@@ -256,12 +256,12 @@ fn a_restarted_peer_is_answered_once_its_acks_are_void() {
 fn a_heartbeat_that_contradicts_an_earlier_one_is_rejected() {
     let mut core = started(10);
     let heartbeat = |report| Event::Received { from: B, message: Message::Heartbeat(report) };
-    core.step(&stores(10), heartbeat(report(INCARNATION, 30)));
-    let effects = core.step(&stores(10), heartbeat(report(INCARNATION, 29)));
+    core.step(store(10), heartbeat(report(INCARNATION, 30)));
+    let effects = core.step(store(10), heartbeat(report(INCARNATION, 29)));
     let message = Message::Contradiction(report(INCARNATION, 30));
     assert_eq!(effects, [Effect::Send { to: B, message }]);
     let next = IncarnationId { number: INCARNATION.number + 1, id: 3 };
-    let effects = core.step(&stores(10), heartbeat(report(next, 29)));
+    let effects = core.step(store(10), heartbeat(report(next, 29)));
     assert_eq!(effects, [Effect::Save(core.state().clone())], "a new incarnation may have less");
     assert_eq!(core.state().heard[&B], report(next, 29));
 }
@@ -269,27 +269,27 @@ fn a_heartbeat_that_contradicts_an_earlier_one_is_rejected() {
 #[test]
 fn an_operator_ends_the_wait() {
     let mut core = started(10);
-    core.step(&stores(10), answer(B, Some(report(INCARNATION, 50))));
-    core.step(&stores(10), Event::Saved);
-    let effects = core.step(&stores(10), Event::LossAccepted);
+    core.step(store(10), answer(B, Some(report(INCARNATION, 50))));
+    core.step(store(10), Event::Saved);
+    let effects = core.step(store(10), Event::LossAccepted);
     assert_eq!(effects[..2], [Effect::AcceptLoss, Effect::Publish(DataState::Intact)]);
     assert!(
         core.state().incarnation.number > INCARNATION.number,
         "peers take it for what it is: a new incarnation"
     );
-    let of_single_shards = core.step(&stores(10), Event::LossAccepted);
+    let of_single_shards = core.step(store(10), Event::LossAccepted);
     assert_eq!(of_single_shards, [Effect::AcceptLoss], "those that lack rows although the node is intact");
 }
 
 #[test]
 fn a_loss_outlives_a_restart() {
     let mut core = started(10);
-    core.step(&stores(10), answer(B, Some(report(INCARNATION, 50))));
+    core.step(store(10), answer(B, Some(report(INCARNATION, 50))));
     let mut again = with(Some(core.state().clone()), 60);
     assert!(matches!(again.data_state(), DataState::Lost(_)));
-    again.step(&stores(60), answer(C, None));
+    again.step(store(60), answer(C, None));
     assert!(matches!(again.data_state(), DataState::Lost(_)));
-    assert!(again.step(&stores(60), Event::Tick).contains(&Effect::Recover));
+    assert!(again.step(store(60), Event::Tick).contains(&Effect::Recover));
 }
 
 /// A stopped node's folder was copied, the copy ran for a while, and the original was started again. The original had
@@ -298,16 +298,16 @@ fn a_loss_outlives_a_restart() {
 fn a_node_must_recover_after_a_copy_of_it_ran() {
     let heard = |incarnation, boot| answer(B, Some(CommitReport { boot, ..report(incarnation, 5) }));
     let mut core = started(10);
-    core.step(&stores(10), heard(INCARNATION, 7));
+    core.step(store(10), heard(INCARNATION, 7));
     assert_eq!(core.data_state(), DataState::Lost(DataLoss::Copied));
     // B does not know of the new incarnation yet.
-    core.step(&stores(10), Event::Saved);
-    core.step(&stores(10), Event::Recovered);
-    core.step(&stores(10), heard(INCARNATION, 7));
+    core.step(store(10), Event::Saved);
+    core.step(store(10), Event::Recovered);
+    core.step(store(10), heard(INCARNATION, 7));
     assert_eq!(core.data_state(), DataState::Intact);
     let mut core = started(10);
-    core.step(&stores(10), heard(INCARNATION, 1));
-    core.step(&stores(10), answer(C, None));
+    core.step(store(10), heard(INCARNATION, 1));
+    core.step(store(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact, "that was an earlier start of its own");
 }
 
@@ -317,19 +317,19 @@ fn a_node_must_recover_after_a_copy_of_it_ran() {
 fn an_image_from_before_a_run_is_noticed_however_short_the_run_was() {
     let mut peer = started(10);
     let image = started(10).state().clone();
-    peer.step(&stores(10), Event::Received { from: B, message: Message::Heartbeat(report(INCARNATION, 10)) });
+    peer.step(store(10), Event::Received { from: B, message: Message::Heartbeat(report(INCARNATION, 10)) });
     let mut run = |kept, boot| {
-        let mut node = IncarnationCore::new(Some(kept), stores(10), boot, 1);
-        node.step(&stores(10), Event::Replicas(BTreeSet::from([BTreeSet::from([C])])));
+        let mut node = IncarnationCore::new(Some(kept), store(10), boot, 1);
+        node.step(store(10), Event::Replicas(BTreeSet::from([BTreeSet::from([C])])));
         let sent = |from, effects: Vec<Effect>| match effects.last() {
             Some(Effect::Send { message, .. }) => Event::Received { from, message: message.clone() },
             other => panic!("{other:?} sends nothing"),
         };
-        let query = sent(B, node.step(&stores(10), Event::LinkUp(C)));
+        let query = sent(B, node.step(store(10), Event::LinkUp(C)));
         // The first reply is lost.
-        peer.step(&stores(10), query.clone());
-        peer.step(&stores(10), Event::AcksVoided(B));
-        node.step(&stores(10), sent(C, peer.step(&stores(10), query)));
+        peer.step(store(10), query.clone());
+        peer.step(store(10), Event::AcksVoided(B));
+        node.step(store(10), sent(C, peer.step(store(10), query)));
         node
     };
     let short = run(image.clone(), 3);
@@ -342,12 +342,12 @@ fn an_image_from_before_a_run_is_noticed_however_short_the_run_was() {
 fn old_boots_are_not_mistaken_for_those_of_a_copy() {
     let mut kept = started(10).state().clone();
     for boot in 3..1_000 {
-        kept = IncarnationCore::new(Some(kept), stores(10), boot, 1).state().clone();
+        kept = IncarnationCore::new(Some(kept), store(10), boot, 1).state().clone();
     }
     assert_eq!(kept.starts.len(), troupe_base::limits::STARTS_REMEMBERED_MAX);
     let mut core = with(Some(kept), 10);
-    core.step(&stores(10), answer(B, Some(report(INCARNATION, 5))));
-    core.step(&stores(10), answer(C, None));
+    core.step(store(10), answer(B, Some(report(INCARNATION, 5))));
+    core.step(store(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact);
 }
 
@@ -359,11 +359,11 @@ fn heartbeat(from: NodeId, sequence: u64) -> Event {
 fn a_verifying_node_repeats_its_query_to_linked_peers_that_have_not_replied_and_sends_no_heartbeat() {
     let mut core = started(10);
     for event in [Event::LinkUp(B), Event::LinkUp(C), answer(B, None)] {
-        core.step(&stores(10), event);
+        core.step(store(10), event);
     }
-    let effects = core.step(&stores(10), Event::Tick);
+    let effects = core.step(store(10), Event::Tick);
     assert!(matches!(effects[..], [Effect::Send { to: C, message: Message::Query { .. } }]), "{effects:?}");
-    core.step(&stores(10), Event::LinkDown(C));
+    core.step(store(10), Event::LinkDown(C));
     assert_eq!([B, C].map(|peer| core.is_linked(peer)), [true, false]);
 }
 
@@ -371,17 +371,17 @@ fn a_verifying_node_repeats_its_query_to_linked_peers_that_have_not_replied_and_
 fn the_reports_of_a_bounded_number_of_peers_are_saved_when_they_have_changed() {
     let mut core = started(10);
     let mut saves = |event| {
-        core.step(&stores(10), event);
-        let ticks = (0..PEER_COMMITS_SAVE_TICKS).flat_map(|_| core.step(&stores(10), Event::Tick));
+        core.step(store(10), event);
+        let ticks = (0..PEER_COMMITS_SAVE_TICKS).flat_map(|_| core.step(store(10), Event::Tick));
         let count = ticks.count();
-        core.step(&stores(10), Event::Saved);
+        core.step(store(10), Event::Saved);
         count
     };
     assert_eq!([1, 1, 2].map(|sequence| saves(heartbeat(B, sequence))), [1, 0, 1]);
     for number in 0..MEMBERS_MAX {
         let mut peer = [9; 32];
         peer[..8].copy_from_slice(&(number as u64).to_be_bytes());
-        core.step(&stores(10), heartbeat(NodeId(peer), 1));
+        core.step(store(10), heartbeat(NodeId(peer), 1));
     }
     assert_eq!(core.state().heard.len(), MEMBERS_MAX);
 }
@@ -389,16 +389,16 @@ fn the_reports_of_a_bounded_number_of_peers_are_saved_when_they_have_changed() {
 #[test]
 fn recovery_does_not_begin_before_the_loss_is_saved() {
     let mut core = started(10);
-    core.step(&stores(10), answer(B, Some(report(INCARNATION, 11))));
-    assert_eq!(core.step(&stores(10), Event::Tick), []);
-    assert_eq!(core.step(&stores(10), Event::Saved), [Effect::Recover]);
+    core.step(store(10), answer(B, Some(report(INCARNATION, 11))));
+    assert_eq!(core.step(store(10), Event::Tick), []);
+    assert_eq!(core.step(store(10), Event::Saved), [Effect::Recover]);
 }
 
 #[test]
 fn a_store_that_is_replaced_during_verification_counts_as_wiped() {
     let kept = started(10).state().clone();
-    let core = IncarnationCore::new(Some(kept), vec![Environment { id: 6, sequence: 3 }], 3, 1);
-    let since = vec![Environment { id: 6, sequence: 0 }];
+    let core = IncarnationCore::new(Some(kept), Environment { id: 6, sequence: 3 }, 3, 1);
+    let since = Environment { id: 6, sequence: 0 };
     assert_eq!(core.state().saved, SavedState::Verifying { since, is_new: true });
 }
 
@@ -406,15 +406,15 @@ fn a_store_that_is_replaced_during_verification_counts_as_wiped() {
 fn a_report_is_sent_three_times_after_any_news_and_then_twice_a_minute() {
     let mut core = started(10);
     for event in [Event::LinkUp(B), answer(B, None), answer(C, None), Event::Saved, heartbeat(B, 1)] {
-        core.step(&stores(10), event);
+        core.step(store(10), event);
     }
     let sent_at = |core: &mut IncarnationCore, sequence| -> Vec<u32> {
         let is_heartbeat =
             |effect: &Effect| matches!(effect, Effect::Send { message: Message::Heartbeat(_), .. });
-        (0..40).filter(|_| core.step(&stores(sequence), Event::Tick).iter().any(is_heartbeat)).collect()
+        (0..40).filter(|_| core.step(store(sequence), Event::Tick).iter().any(is_heartbeat)).collect()
     };
     assert_eq!(sent_at(&mut core, 10), [0, 1, 2, 30]);
-    core.step(&stores(10), heartbeat(B, 2));
+    core.step(store(10), heartbeat(B, 2));
     assert_eq!(sent_at(&mut core, 10), [20], "a peer's commits are no news");
     assert_eq!(sent_at(&mut core, 11), [0, 1, 2, 30]);
     let next = IncarnationId { number: 5, id: 1 };
@@ -425,7 +425,7 @@ fn a_report_is_sent_three_times_after_any_news_and_then_twice_a_minute() {
         Event::Received { from: B, message: Message::Heartbeat(report(next, 0)) },
         heartbeat(C, 1),
     ] {
-        core.step(&stores(11), news.clone());
+        core.step(store(11), news.clone());
         assert_eq!(sent_at(&mut core, 11), [0, 1, 2, 30], "{news:?}");
     }
 }

@@ -4,18 +4,17 @@ use crate::incarnation::{
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::REPORTED_STORES_MAX;
+use troupe_base::limits::STARTS_REMEMBERED_MAX;
 use troupe_transport::Environment;
 
-fn stores() -> impl Strategy<Value = Vec<Environment>> {
-    let store = any::<(u64, u64)>().prop_map(|(id, sequence)| Environment { id, sequence });
-    prop::collection::vec(store, 0..4)
+fn store() -> impl Strategy<Value = Environment> {
+    any::<(u64, u64)>().prop_map(|(id, sequence)| Environment { id, sequence })
 }
 
 fn report() -> impl Strategy<Value = CommitReport> {
-    (any::<(u64, u64)>(), any::<u64>(), stores()).prop_map(|((number, id), boot, stores)| {
+    (any::<(u64, u64)>(), any::<u64>(), store()).prop_map(|((number, id), boot, store)| {
         let incarnation = IncarnationId { number, id };
-        CommitReport { incarnation, boot, stores }
+        CommitReport { incarnation, boot, store }
     })
 }
 
@@ -36,9 +35,9 @@ fn state() -> impl Strategy<Value = IncarnationRecord> {
         Just(DataLoss::Copied),
     ];
     let saved = prop_oneof![
-        (stores(), any::<bool>()).prop_map(|(since, is_new)| SavedState::Verifying { since, is_new }),
+        (store(), any::<bool>()).prop_map(|(since, is_new)| SavedState::Verifying { since, is_new }),
         loss.prop_map(SavedState::Lost),
-        stores().prop_map(|stores| SavedState::Intact { stores }),
+        store().prop_map(|store| SavedState::Intact { store }),
     ];
     let heard = prop::collection::btree_map(any::<[u8; 32]>().prop_map(NodeId), report(), 0..4);
     let starts = prop::collection::vec(any::<u64>(), 0..4);
@@ -65,11 +64,11 @@ proptest! {
     }
 }
 
-const REPORT: &str = "0109020103ac02";
+const REPORT: &str = "01090203ac02";
 
 fn example() -> CommitReport {
-    let stores = vec![Environment { id: 3, sequence: 300 }];
-    CommitReport { incarnation: IncarnationId { number: 1, id: 9 }, boot: 2, stores }
+    let store = Environment { id: 3, sequence: 300 };
+    CommitReport { incarnation: IncarnationId { number: 1, id: 9 }, boot: 2, store }
 }
 
 #[test]
@@ -93,11 +92,11 @@ fn the_bytes_of_the_file_never_change() {
         let node = "04".repeat(32);
         assert_eq!(hex::encode(body), format!("5452504901{}{expected}01{node}{REPORT}0202ac02", "0109"));
     };
-    check(SavedState::Verifying { since: example().stores, is_new: true }, "000103ac0201");
+    check(SavedState::Verifying { since: example().store, is_new: true }, "0003ac0201");
     check(SavedState::Lost(DataLoss::RolledBack { heard: 2, mine: 1 }), "01000201");
     check(SavedState::Lost(DataLoss::Wiped), "0101");
     check(SavedState::Lost(DataLoss::Copied), "0102");
-    check(SavedState::Intact { stores: example().stores }, "020103ac02");
+    check(SavedState::Intact { store: example().store }, "0203ac02");
 }
 
 #[test]
@@ -108,9 +107,8 @@ fn a_file_of_a_newer_program_is_refused_by_its_format() {
 }
 
 #[test]
-fn a_message_names_no_more_stores_than_a_node_can_have() {
-    let stores = |count| vec![Environment { id: 1, sequence: 1 }; count];
-    let heartbeat = |count| Message::Heartbeat(CommitReport { stores: stores(count), ..example() });
-    assert!(heartbeat(REPORTED_STORES_MAX).is_within_bounds());
-    assert!(!heartbeat(REPORTED_STORES_MAX + 1).is_within_bounds());
+fn a_query_names_no_more_starts_than_a_node_remembers() {
+    let query = |count| Message::Query { report: example(), starts: vec![1; count] };
+    assert!(query(STARTS_REMEMBERED_MAX).is_within_bounds());
+    assert!(!query(STARTS_REMEMBERED_MAX + 1).is_within_bounds());
 }

@@ -69,13 +69,13 @@ struct Node {
 async fn start(network: &MemoryNetwork, home: &Path, id: NodeId, boot: u64, sequence: u64) -> Node {
     let sequence = Arc::new(AtomicU64::new(sequence));
     let status = Arc::clone(&sequence);
-    let stores = move || vec![Environment { id: 1, sequence: status.load(Ordering::SeqCst) }];
-    let opened = OpenedIncarnation::open(home, stores(), boot, boot).unwrap();
+    let store = move || Environment { id: 1, sequence: status.load(Ordering::SeqCst) };
+    let opened = OpenedIncarnation::open(home, store(), boot, boot).unwrap();
     let shards = Arc::new(Shards::default());
     let parts = IncarnationParts {
         peers: network.node(id),
         wrap: |message| encode(&message),
-        stores: Arc::new(stores),
+        store: Arc::new(store),
         shards: shards.clone(),
     };
     let incarnation = opened.handle();

@@ -181,9 +181,9 @@ impl World {
         self.nodes[node].core.is_some()
     }
 
-    fn stores(&self, node: usize) -> Vec<Environment> {
+    fn store(&self, node: usize) -> Environment {
         let disk = &self.nodes[node].disk;
-        vec![Environment { id: disk.environment, sequence: disk.sequence }]
+        Environment { id: disk.environment, sequence: disk.sequence }
     }
 
     fn start(&mut self, node: usize) {
@@ -193,7 +193,7 @@ impl World {
         self.nodes[node].boot += 1;
         let boot = self.nodes[node].boot;
         let fresh = self.chance.next();
-        let core = IncarnationCore::new(self.nodes[node].disk.file.clone(), self.stores(node), boot, fresh);
+        let core = IncarnationCore::new(self.nodes[node].disk.file.clone(), self.store(node), boot, fresh);
         self.nodes[node].disk.file = Some(core.state().clone());
         self.log(format!("node {node} starts: {:?}", core.state().saved));
         self.nodes[node].core = Some(core);
@@ -245,13 +245,13 @@ impl World {
         let state = self.nodes[node].disk.file.as_ref();
         let incarnation = image.file.as_ref().map_or_else(Default::default, |file| file.incarnation);
         let starts = image.file.as_ref().map_or_else(Vec::new, |file| file.starts.clone());
-        let stores = [Environment { id: image.environment, sequence: image.sequence }];
+        let store = Environment { id: image.environment, sequence: image.sequence };
         let has_recorded = |peer: &usize| {
             let file = self.nodes[*peer].disk.file.as_ref();
             let heard = file.and_then(|file| file.heard.get(&id(node)));
             let is_of_a_copy =
                 |heard: &CommitReport| heard.incarnation == incarnation && !starts.contains(&heard.boot);
-            heard.is_some_and(|heard| heard.contradicts(incarnation, &stores) || is_of_a_copy(heard))
+            heard.is_some_and(|heard| heard.contradicts(incarnation, store) || is_of_a_copy(heard))
         };
         let witnesses = (0..self.nodes.len()).filter(has_recorded).count();
         let had_everything = image.values.is_superset(&self.nodes[node].disk.values)
@@ -371,9 +371,9 @@ impl World {
     }
 
     fn give(&mut self, node: usize, event: Event) {
-        let stores = self.stores(node);
+        let store = self.store(node);
         let Some(core) = &mut self.nodes[node].core else { return };
-        for effect in core.step(&stores, event) {
+        for effect in core.step(store, event) {
             match effect {
                 Effect::Send { to, message } => self.send(node, index(to), Envelope::CommitReport(message)),
                 Effect::Save(state) => self.send(node, node, Envelope::Saved(state)),

@@ -22,7 +22,7 @@ pub(crate) struct DataLossCheck {
     /// The other replicas of each shard, as the core last received them.
     replicas: BTreeMap<usize, BTreeSet<NodeId>>,
     /// The store's commit position at the last tick.
-    stores: Vec<Environment>,
+    store: Environment,
     /// Whether the comparisons that end a recovery are running.
     is_comparing: bool,
 }
@@ -56,9 +56,9 @@ impl DataLossCheck {
         boot: u64,
         fresh_id: u64,
     ) -> DataLossCheck {
-        let core = IncarnationCore::new(file.take(), vec![store], boot, fresh_id);
+        let core = IncarnationCore::new(file.take(), store, boot, fresh_id);
         *file = Some(core.state().clone());
-        DataLossCheck { core, replicas: BTreeMap::new(), stores: vec![store], is_comparing: false }
+        DataLossCheck { core, replicas: BTreeMap::new(), store, is_comparing: false }
     }
 
     pub(super) fn data_state(&self) -> DataState {
@@ -116,7 +116,7 @@ impl Cluster {
         let environment = self.machines[node].disk.environment();
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let data_loss = &mut process.data_loss;
-        data_loss.stores = vec![environment];
+        data_loss.store = environment;
         let is_complete =
             data_loss.is_comparing && !process.shards.iter().any(|shard| shard.status().is_recovering());
         data_loss.is_comparing &= !is_complete;
@@ -155,7 +155,7 @@ impl Cluster {
     /// Feeds an event to the core and runs the effects.
     pub(super) fn data_loss_steps(&mut self, node: usize, event: Event) -> Result<(), Violation> {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-        for effect in process.data_loss.core.step(&process.data_loss.stores, event) {
+        for effect in process.data_loss.core.step(process.data_loss.store, event) {
             match effect {
                 Effect::Send { to, message } => {
                     let to = self.node_of(to);
@@ -286,9 +286,8 @@ impl Cluster {
         let remembers = |peer: &&NodeId| {
             let file = self.machines[self.node_of(**peer)].disk.incarnation_file.as_ref();
             file.and_then(|file| file.heard.get(&self.node_id(node))).is_some_and(|heard| {
-                let is_later = |had: &Environment| had.id != store.id || had.sequence > store.sequence;
                 if heard.incarnation == incarnation {
-                    heard.stores.iter().any(is_later)
+                    heard.store.id != store.id || heard.store.sequence > store.sequence
                 } else {
                     heard.incarnation.number >= incarnation.number
                 }
