@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::yield_now;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 /// The longest sleep of a [`Pace`] between checks of whether its job was stopped.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -39,6 +39,13 @@ pub async fn every(pause: Duration, mut pass: impl AsyncFnMut()) {
         Some(pause)
     })
     .await;
+}
+
+/// Sleeps for at most a second. All callers on a thread wake together, which costs an idle node one wake-up.
+pub async fn next_second() {
+    thread_local!(static ORIGIN: Instant = monotonic_now());
+    let origin = ORIGIN.with(|origin| *origin);
+    sleep_until((origin + Duration::from_secs(origin.elapsed().as_secs() + 1)).into()).await;
 }
 
 /// A pause that is `factor` times as long as the work since `began` took.

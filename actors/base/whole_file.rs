@@ -94,8 +94,11 @@ pub fn sync_dir(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Overwrites the file in place, which keeps its blocks allocated.
-fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Overwrites or creates a file and syncs it, but not its folder. It keeps its blocks, and a crash may tear it.
+///
+/// # Errors
+/// An I/O error.
+pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;
@@ -113,29 +116,6 @@ mod tests {
             replace(folder.path(), "file", text.as_bytes()).unwrap();
             assert_eq!(fs::read_to_string(folder.path().join("file")).unwrap(), text);
         }
-    }
-
-    #[test]
-    fn only_a_change_that_no_power_cut_can_tear_is_made_in_place() {
-        use std::os::unix::fs::MetadataExt;
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
-        let file = WholeFile::new(folder.path(), "file");
-        let mut bytes = vec![0; 1000];
-        file.save(bytes.clone()).unwrap();
-        let mut is_in_place = |change: fn(&mut Vec<u8>)| {
-            let before = fs::metadata(&path).map(|file| file.ino()).ok();
-            change(&mut bytes);
-            file.save(bytes.clone()).unwrap();
-            assert_eq!(fs::read(&path).unwrap(), bytes);
-            before == Some(fs::metadata(&path).unwrap().ino())
-        };
-        assert!(is_in_place(|bytes| bytes[..512].fill(1)));
-        assert!(is_in_place(|bytes| bytes[512..].fill(2)));
-        assert!(!is_in_place(|bytes| bytes[511..513].fill(3)));
-        assert!(!is_in_place(|bytes| bytes.push(4)));
-        fs::remove_file(&path).unwrap();
-        assert!(!is_in_place(|bytes| bytes[0] = 5));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use tokio::sync::{oneshot, watch};
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::limits::{CONTROL_INBOX_MAX, CONTROL_TICK_MS};
+use troupe_base::limits::{CONTROL_EXCHANGE_MS, CONTROL_INBOX_MAX, CONTROL_TICK_MS};
 use troupe_store::Write;
 use troupe_store::lane::{LaneHandle, Owner, PersistError};
 use troupe_transport::{PeerService, Peers, Refusal, Subsystem};
@@ -46,6 +46,8 @@ struct ControlActor {
     starter: Option<oneshot::Sender<Result<(), PersistError>>>,
     callers: BTreeMap<RequestId, oneshot::Sender<Result<(), ControlError>>>,
     next_request: u64,
+    /// The next tick, if it was put off because the core was quiet.
+    quiet_tick: Option<SpawnHandle>,
     peers: Peers,
     on_cluster: OnCluster,
     layouts: PublishedLayouts,
@@ -107,6 +109,7 @@ impl Control {
             starter: Some(sender),
             callers: BTreeMap::new(),
             next_request: 0,
+            quiet_tick: None,
             peers,
             on_cluster,
             layouts: PublishedLayouts::default(),
@@ -269,11 +272,7 @@ impl Actor for ControlActor {
         if let Some(start) = self.start.take() {
             self.run(start, context);
         }
-        context.run_interval(Duration::from_millis(CONTROL_TICK_MS), |actor, context| {
-            actor.sync_links(context);
-            let uptime_ms = actor.shared.uptime_ms();
-            actor.run(Event::Tick { uptime_ms }, context);
-        });
+        self.schedule_tick(context);
     }
 }
 
@@ -307,6 +306,19 @@ impl Handler<SyncLinks> for ControlActor {
 }
 
 impl ControlActor {
+    fn schedule_tick(&mut self, context: &mut Context<Self>) {
+        let is_quiet = self.core.is_quiet();
+        let pause_ms = if is_quiet { CONTROL_EXCHANGE_MS } else { CONTROL_TICK_MS };
+        let tick = context.run_later(Duration::from_millis(pause_ms), |actor, context| {
+            actor.quiet_tick = None;
+            actor.sync_links(context);
+            let uptime_ms = actor.shared.uptime_ms();
+            actor.run(Event::Tick { uptime_ms }, context);
+            actor.schedule_tick(context);
+        });
+        self.quiet_tick = is_quiet.then_some(tick);
+    }
+
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
         for effect in self.core.step(wall_now(), event) {
             match effect {
@@ -325,6 +337,10 @@ impl ControlActor {
                 }
                 Effect::Report(status) => self.report(status),
             }
+        }
+        if let Some(tick) = self.quiet_tick.take_if(|_| !self.core.is_quiet()) {
+            context.cancel_future(tick);
+            self.schedule_tick(context);
         }
         if let Some(held) = self.layouts.in_use_update() {
             self.run(Event::LayoutsInUse(held), context);

@@ -112,6 +112,11 @@ impl ControlCore {
         std::mem::take(&mut self.effects).into_iter().filter_map(restrict).collect()
     }
 
+    /// Whether nothing is under way, so that a tick each second suffices.
+    pub fn is_quiet(&self) -> bool {
+        self.exchanges.is_quiet(self.uptime_ms) && self.proposals.is_idle()
+    }
+
     fn handle(&mut self, event: Event) {
         if self.is_news(&event) {
             self.exchanges.record_news(self.uptime_ms);

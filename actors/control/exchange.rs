@@ -67,10 +67,14 @@ impl ExchangeSchedule {
         self.news_ms = uptime_ms;
     }
 
+    pub(super) fn is_quiet(&self, uptime_ms: u64) -> bool {
+        uptime_ms.saturating_sub(self.news_ms) > CONTROL_QUIET_MS
+    }
+
     /// The next peers in the round robin over `linked`, if a periodic exchange is due.
     pub(super) fn periodic(&mut self, uptime_ms: u64, linked: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        let is_quiet = uptime_ms.saturating_sub(self.news_ms) > CONTROL_QUIET_MS;
-        let quiet_ms = if is_quiet { CONTROL_QUIET_MS / linked.len().max(1) as u64 } else { 0 };
+        let quiet_ms =
+            if self.is_quiet(uptime_ms) { CONTROL_QUIET_MS / linked.len().max(1) as u64 } else { 0 };
         if uptime_ms.saturating_sub(self.last_ms) < CONTROL_EXCHANGE_MS.max(quiet_ms) {
             return Vec::new();
         }

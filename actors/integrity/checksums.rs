@@ -26,8 +26,7 @@ pub fn write(home: &Path) -> io::Result<()> {
                 }
             }
         }
-        fs::write(folder.join(FILE), lines)?;
-        File::open(folder.join(FILE))?.sync_all()?;
+        whole_file::write(&folder.join(FILE), lines.as_bytes())?;
         whole_file::sync_dir(&folder)?;
     }
     Ok(())

@@ -224,16 +224,24 @@ impl MembershipCore {
             }
             Event::Tick => {
                 self.wake_at = None;
+                let mut postponed = None;
                 for timer in runtime.timers.due(now.monotone) {
                     if matches!(timer, Timer::ProbeRandomMember(_)) {
                         if is_quiet {
-                            runtime.timers.insert(now.monotone + GOSSIP_PERIOD, timer);
+                            postponed = Some(timer);
                             continue;
                         }
                         self.probed_at = now.monotone;
                     }
                     // A timer that fails does not affect the others.
                     let _ = self.foca.handle_timer(timer, &mut runtime);
+                }
+                if let Some(probe) = postponed {
+                    // It shares the wake-up of the next gossip.
+                    let latest = now.monotone + GOSSIP_PERIOD;
+                    runtime
+                        .timers
+                        .insert(runtime.timers.next().map_or(latest, |next| next.min(latest)), probe);
                 }
                 self.foca.apply_many(abandoned.into_iter(), true, &mut runtime)
             }

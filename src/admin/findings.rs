@@ -31,7 +31,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Added to the interval for each other node.
 const LOG_INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
 
-/// While all shards are served and all peers are well, only one in so many updates queries them.
+/// While all shards are served and no peer changes, only one in so many updates queries them.
 const LOG_UPDATES_PER_QUERY: u32 = 12;
 
 /// Logs a line when a finding appears and another when it is resolved. Findings that last only seconds, as after a
@@ -41,11 +41,12 @@ pub async fn keep_logging(admin: Admin) {
     let mut before = BTreeSet::new();
     let mut logged = BTreeSet::new();
     let mut served = 0;
+    let mut last_peers = Vec::new();
     for update in (0..LOG_UPDATES_PER_QUERY).cycle() {
         let others = u32::try_from(admin.node.peers().len()).unwrap_or(u32::MAX);
         sleep(LOG_INTERVAL.saturating_add(LOG_INTERVAL_PER_NODE.saturating_mul(others))).await;
-        let is_well = |peer: &PeerInfo| peer.state == PeerLiveness::Up && peer.disk == DiskState::Writable;
-        if update == 0 || served < SHARD_COUNT || !admin.node.peers().values().all(is_well) {
+        let peers = admin.node.peers().into_values().map(|peer| (peer.state, peer.disk)).collect();
+        if std::mem::replace(&mut last_peers, peers) != last_peers || update == 0 || served < SHARD_COUNT {
             served = admin.node.served().await.by_quorum;
         }
         let findings = with_served(&admin, async { served }).await;

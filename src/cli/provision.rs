@@ -173,8 +173,7 @@ fn warn_of_changes(control: &Control, defaults: &Defaults) {
 }
 
 fn disk_bytes(folder: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(folder).ok()?;
-    disk.f_blocks.checked_mul(disk.f_frsize).filter(|bytes| *bytes >= 1_000_000)
+    Some(troupe_admin::local::free_space(folder)?.total).filter(|bytes| *bytes >= 1_000_000)
 }
 
 /// Creates a bucket named `bucket` and a key named `key` with all permissions on it, unless they exist. Returns the

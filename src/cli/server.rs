@@ -49,9 +49,7 @@ impl KeyPair {
             Some(Credentials { id: id.parse().ok()?, secret: secret.parse().ok()? })
         }))
     }
-}
 
-impl KeyPair {
     fn in_file(path: PathBuf, may_be_open: bool) -> Result<KeyPair, CliError> {
         let text =
             Secret::read_file(&path, may_be_open).map_err(|source| CliError::KeyFile { path, source })?;

@@ -70,7 +70,7 @@ impl AdminServers {
         let bind = |addr| BoundSocket::bind(addr).map(|bound| (addr, bound)).map_err(cannot_listen(addr));
         let port = config.admin.bind_addr.as_ref().map(bind).transpose()?;
         let console = port.as_ref().map(|(_, bound)| Arc::new(entrance(bound, certificate.is_some())));
-        let admin = Admin { console, ..admin_of(config, parts)? };
+        let admin = Admin { console, ..admin_of(config, parts) };
         let socket = config.admin_socket();
         let failures = failures.clone();
         let bound = BoundSocket::Unix(socket::listen(&socket)?);
@@ -159,7 +159,7 @@ fn cannot_listen(addr: &ListenAddr) -> impl Fn(io::Error) -> NodeError {
     move |source| NodeError::Bind { what: "admin API", addr: addr.to_string(), source }
 }
 
-fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
+fn admin_of(config: &Config, parts: AdminParts) -> Admin {
     let AdminParts { node, data, program, rpc_addr, top } = parts;
     let identity = NodeIdentity {
         node: node.prober.node,
@@ -167,14 +167,14 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         rpc_addr: config.rpc.public_addr.clone().unwrap_or_else(|| rpc_addr.to_string()),
         region: config.k2v.region.clone(),
         public: config.public.clone(),
-        configured: parameters(config)?,
+        configured: parameters(config),
     };
     let tokens = PortTokens {
         admin: config.admin.admin_token.clone(),
         metrics: config.admin.metrics_token.clone(),
         metrics_require_token: config.admin.metrics_require_token,
     };
-    Ok(Admin {
+    Admin {
         control: node.engine.control.clone(),
         garage: node.upkeep.garage.clone(),
         activity: Arc::clone(&node.calls.activity),
@@ -187,19 +187,19 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         allowed_hosts: config.admin.allowed_hosts.clone(),
         access: ListenerAuth::Socket,
         console: None,
-    })
+    }
 }
 
 // The layout parameters from the configuration file. They apply to the first layout version only. Later, the layout
 // itself holds them.
 
 /// The parameters of a first layout version that this node creates.
-pub(super) fn parameters(config: &Config) -> Result<LayoutParameters, NodeError> {
-    let copies = u8::try_from(config.replication_factor.get()).map_err(|_| NodeError::ReplicationFactor)?;
+pub(super) fn parameters(config: &Config) -> LayoutParameters {
+    let copies = u8::try_from(config.replication_factor.get()).unwrap_or(u8::MAX);
     let consistency = match config.consistency_mode {
         ConsistencySetting::Consistent => Consistency::Consistent,
         ConsistencySetting::Degraded => Consistency::Degraded,
         ConsistencySetting::Dangerous => Consistency::Dangerous,
     };
-    Ok(LayoutParameters { consistency, ..LayoutParameters::replicated(copies) })
+    LayoutParameters { consistency, ..LayoutParameters::replicated(copies) }
 }

@@ -5,13 +5,13 @@ use super::disk::Disk;
 use super::operator;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use troupe_admin::{LocalAnswer, LocalCall, LocalServing, ShardAvailability};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::SHARD_COUNT;
+use troupe_base::job::Progress;
 use troupe_control::Control;
 use troupe_control::layout::{Layout, ReplicaSet};
 use troupe_gateway::metrics::CountedPeers;
@@ -32,7 +32,7 @@ pub(super) struct Prober {
     pub(super) shards: Shards,
     pub(super) disk: Disk,
     pub(super) rpc: Arc<CountedPeers>,
-    pub(super) latest: Arc<Mutex<Option<(Instant, ShardAvailability)>>>,
+    pub(super) latest: Progress<Option<(Instant, ShardAvailability)>>,
 }
 
 impl Prober {
@@ -49,8 +49,7 @@ impl Prober {
         if !self.control.serves() {
             return ShardAvailability::default();
         }
-        let latest = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, served)) = latest().filter(|(at, _)| at.elapsed() < CACHE_TTL) {
+        if let Some((_, served)) = self.latest.get().filter(|(at, _)| at.elapsed() < CACHE_TTL) {
             return served;
         }
         let layout = self.control.snapshot().layout.clone();
@@ -69,7 +68,7 @@ impl Prober {
             join_all(asked).await.into_iter().flatten().collect();
         replicas.insert(self.node, self.own());
         let served = count(&layout, &replicas);
-        *latest() = Some((monotonic_now(), served));
+        *self.latest.lock() = Some((monotonic_now(), served));
         served
     }
 }
@@ -85,7 +84,7 @@ fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> ShardAva
         set.nodes.iter().filter(|node| replicas.get(node).is_some_and(|it| it.takes_writes)).count()
     };
     let mut served = ShardAvailability::default();
-    for shard in ShardIndex::all().take(SHARD_COUNT) {
+    for shard in ShardIndex::all() {
         let read = layout.read_set(shard);
         let written = layout.write_sets(shard);
         if written.is_empty() {

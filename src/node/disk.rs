@@ -2,22 +2,17 @@
 
 use super::lane::Lane;
 use actix::Addr;
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
+use troupe_base::job::Progress;
+use troupe_base::{blocking, job, whole_file};
 use troupe_store::CommitError;
 use troupe_store::lane::actor::{CheckFreeSpace, LaneActor};
 use troupe_transport::DiskState;
-
-/// How often the lane is checked for free space.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a byte is written to a disk at rest, to notice that it hangs. Otherwise the lane's commits show that.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(600);
@@ -33,15 +28,11 @@ const FILE: &str = "heartbeat";
 
 /// The last observed state of the disk. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk(Arc<Mutex<DiskState>>);
+pub(super) struct Disk(Progress<DiskState>);
 
 impl Disk {
     pub(super) fn state(&self) -> DiskState {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn is(&self, state: DiskState) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = state;
+        self.0.get()
     }
 
     /// Awaits `work`, and marks the disk as stuck while it takes too long. No other check runs meanwhile, because it
@@ -51,7 +42,7 @@ impl Disk {
         if let Ok(outcome) = timeout(STUCK_AFTER, &mut work).await {
             return outcome;
         }
-        self.is(DiskState::Stuck);
+        *self.0.lock() = DiskState::Stuck;
         work.await
     }
 
@@ -60,8 +51,8 @@ impl Disk {
         let actor = lane.actor.clone();
         let check_lane = move || check_lane(actor.clone());
         let store = Arc::clone(&lane.store);
-        let dir = dir.to_owned();
-        let touch = move || _ = touch(&dir);
+        let path = dir.join(FILE);
+        let touch = move || _ = whole_file::write(&path, b"1");
         actix_rt::spawn(keep_watching(self.clone(), check_lane, move || store.is_synced(), touch))
     }
 }
@@ -73,10 +64,8 @@ async fn keep_watching<Check: Future<Output = DiskState>>(
     is_synced: impl Fn() -> bool,
     touch: impl Fn() + Clone + Send + 'static,
 ) {
-    let mut interval = tokio::time::interval(CHECK_INTERVAL);
     let mut touched: Option<Instant> = None;
     loop {
-        interval.tick().await;
         let pause = if is_synced() { TOUCH_INTERVAL } else { UNSYNCED_TOUCH_INTERVAL };
         if touched.is_none_or(|at| at.elapsed() >= pause) {
             touched = Some(monotonic_now());
@@ -84,7 +73,8 @@ async fn keep_watching<Check: Future<Output = DiskState>>(
             let _ = disk.waits_for(blocking::run(touch.clone())).await;
         }
         let state = disk.waits_for(check_lane()).await;
-        disk.is(state);
+        *disk.0.lock() = state;
+        job::next_second().await;
     }
 }
 
@@ -96,17 +86,10 @@ async fn check_lane(lane: Addr<LaneActor>) -> DiskState {
     }
 }
 
-/// Writes one byte to the disk. This works on a full disk too, because the file's block is already allocated.
-fn touch(dir: &Path) -> io::Result<()> {
-    let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
-    file.write_all_at(b"1", 0)?;
-    file.sync_data()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::mpsc;
+    use std::sync::{Mutex, mpsc};
 
     async fn becomes(disk: &Disk, state: DiskState) {
         let polling = async {

@@ -16,10 +16,8 @@ use troupe_transport::tcp::TcpError;
 /// A node fails to start, or stops abnormally.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The system allows too few open files.
     #[error(transparent)]
     Descriptors(#[from] TooFewDescriptors),
-    /// The node's directory cannot be created.
     #[error("metadata_dir {}: {source}", path.display())]
     MetadataDir { path: PathBuf, source: io::Error },
     /// The node is to start from a snapshot that does not match its checksums.
@@ -32,25 +30,21 @@ pub enum NodeError {
     BackupSetting(&'static str, #[source] troupe_backup::BackupError),
     #[error("the section `[garage]` is invalid: {0}")]
     GarageSetting(#[source] troupe_garage::GarageError),
-    /// The node's key cannot be read or created.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// A store cannot be opened or closed.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A store cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The record of this node's incarnation cannot be read or written.
     #[error(transparent)]
     Incarnation(#[from] IncarnationError),
-    /// The engine does not start.
     #[error(transparent)]
     Engine(#[from] EngineError),
     /// The rows of a new cluster cannot be stored.
     #[error(transparent)]
     Control(#[from] StartError),
-    /// There is no node in the folder.
     #[error("{}: no node has ever run here", .0.display())]
     NothingStored(PathBuf),
     /// The node's data cannot be turned into a new cluster.
@@ -58,37 +52,20 @@ pub enum NodeError {
     NewCluster(#[from] NewClusterError),
     #[error("{}: `troupe meta new-cluster` was interrupted: run it again", .0.display())]
     NewClusterUnfinished(PathBuf),
-    /// More replicas than a layout can name.
-    #[error("`replication_factor` is more than 255")]
-    ReplicationFactor,
-    /// An address cannot be bound.
     #[error("cannot listen on {addr} ({what}): {source}")]
-    Bind {
-        /// The name of the listener.
-        what: &'static str,
-        addr: String,
-        source: io::Error,
-    },
-    /// A listener's certificate or its key cannot be used.
+    Bind { what: &'static str, addr: String, source: io::Error },
     #[error("TLS of the {what}: {source}")]
-    Certificate {
-        /// The name of the listener.
-        what: &'static str,
-        source: Box<CertificateError>,
-    },
+    Certificate { what: &'static str, source: Box<CertificateError> },
     /// The commands' socket cannot be created.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// The configuration names no address for the K2V API.
     #[error("no address for the K2V API is configured: set `api_bind_addr` in `[k2v_api]`")]
     NoK2vAddr,
     /// The transport to other nodes cannot start.
     #[error(transparent)]
     Transport(#[from] TcpError),
-    /// The RPC address is not a TCP address.
     #[error("`rpc_bind_addr` must be a host and a port")]
     RpcAddr,
-    /// The signal handlers cannot be installed.
     #[error("cannot wait for signals: {0}")]
     Signals(io::Error),
     #[error("cannot start a thread: {0}")]
@@ -100,7 +77,6 @@ pub enum NodeError {
          separate cluster with `troupe meta new-cluster`. If this one is the original: stop the copy at {} first", path.display(), duplicate.older
     )]
     Duplicate {
-        /// The two processes.
         duplicate: Duplicate,
         /// `metadata_dir`.
         path: PathBuf,
@@ -114,14 +90,8 @@ pub enum NodeError {
         .0.display()
     )]
     Reverted(PathBuf),
-    /// A server ended unexpectedly.
     #[error("the {what} is not served: {reason}")]
-    Server {
-        /// The name of the server.
-        what: &'static str,
-        reason: String,
-    },
-    /// A store failed while the node ran. All acknowledged writes are safe on disk.
+    Server { what: &'static str, reason: String },
     #[error("the node stopped, and all acknowledged writes are on disk: {0}")]
     StoreBroken(#[source] CommitError),
 }

@@ -10,11 +10,11 @@
 use ed25519_dalek::{KEYPAIR_LENGTH, SECRET_KEY_LENGTH, SigningKey};
 use rand::Rng;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use troupe_base::ids::NodeId;
-use troupe_base::whole_file::{create_dir, sync_dir};
+use troupe_base::whole_file::{self, create_dir, sync_dir};
 use troupe_config::Config;
 
 /// The file's name in `metadata_dir`.
@@ -103,9 +103,7 @@ pub(super) fn read_or_create_as(metadata_dir: &Path, file: &str) -> Result<Ident
 /// the first wins.
 fn create(metadata_dir: &Path, path: &Path, pair: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(pair)?;
-    file.sync_all()?;
+    whole_file::write(&temporary, pair)?;
     let linked = fs::hard_link(&temporary, path);
     fs::remove_file(&temporary)?;
     match linked {

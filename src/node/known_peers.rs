@@ -115,14 +115,6 @@ mod tests {
     }
 
     #[test]
-    fn the_file_survives_a_round_trip() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(read(dir.path()).unwrap(), SavedPeers::default());
-        std::fs::write(dir.path().join(FILE), text_of(&saved_peers())).unwrap();
-        assert_eq!(read(dir.path()).unwrap(), saved_peers());
-    }
-
-    #[test]
     fn the_format_is_stable_and_invalid_lines_are_ignored() {
         let one = "01".repeat(32);
         let text = format!(

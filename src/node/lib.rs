@@ -54,7 +54,7 @@ use troupe_admin::Program;
 use troupe_admin::finish_abandoned_deletions;
 use troupe_admin::health::config_mismatches;
 use troupe_base::ids::NodeId;
-use troupe_base::job::Stop;
+use troupe_base::job::{Progress, Stop};
 use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::Config;
@@ -154,7 +154,7 @@ impl Node {
         let mut rpc = Rpc::bind(config, &identity, &lane.store, disk.clone())?;
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
-        let settings = engine_settings(config, program, &identity, &threads, had_store)?;
+        let settings = engine_settings(config, program, &identity, &threads, had_store);
         let configured = settings.first_parameters.clone();
         let clock = last_time::resumed_clock(dir, &lane.store);
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
@@ -169,8 +169,6 @@ impl Node {
 
         let stop = Stop::default();
         let metrics = Arc::new(CallMetrics::default());
-        let store = lane.store.clone();
-        let peering = rpc.peering();
         let upkeep = Upkeep::start(config, backup, garage, id, &engine, &lane, &stop)?;
         let is_open = Arc::new(AtomicBool::new(false));
         let backup_stop = upkeep.backup_stop.clone();
@@ -179,19 +177,19 @@ impl Node {
             control: control.clone(),
             shards,
             disk,
-            rpc: rpc.counted(),
-            latest: Arc::default(),
+            rpc: rpc.counted.clone(),
+            latest: Progress::default(),
         };
         let top = Arc::new(Top::default());
         let backups = upkeep.backup_service.clone();
         let data = Arc::new(ClusterData { replicas: replicas.clone(), control: control.clone(), backups });
         let node = Arc::new(NodeParts {
             dir: dir.clone(),
-            store,
+            store: lane.store.clone(),
             free_space: Sample::default(),
             tree: Sample::default(),
             engine: engine.clone(),
-            peering,
+            peering: rpc.peering(),
             prober: prober.clone(),
             variables: Variables::start(dir, engine.entropy.clone(), upkeep.repairs.clone()),
             upkeep,
@@ -227,16 +225,14 @@ impl Node {
             source,
         })?;
         let K2vServer { addrs, server, gate, stop: k2v } = k2v;
-        let rpc_addr = rpc.addr;
-        let admin_addr = admin.addr;
         let bound = addrs.first().copied();
         let k2v_text = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
-        let line = format!("node {id} started: K2V API on {k2v_text}, RPC on {rpc_addr}");
+        let line = format!("node {id} started: K2V API on {k2v_text}, RPC on {}", rpc.addr);
         let outlived = rpc.end_if_outlived(dir, failures.clone());
         Ok(Node {
             id,
             k2v_addr: bound,
-            admin_addr,
+            admin_addr: admin.addr,
             control,
             stop_signals,
             engine,
@@ -398,14 +394,14 @@ fn engine_settings(
     identity: &Identity,
     threads: &EngineThreads,
     had_store: bool,
-) -> Result<EngineSettings, NodeError> {
+) -> EngineSettings {
     let hostname = troupe_admin::hostname();
-    Ok(EngineSettings {
+    EngineSettings {
         node_key: identity.key,
         seed: rand::random(),
         about: About { version: program.to_string(), hostname },
         has_peers: !config.rpc.bootstrap_peers.is_empty(),
-        first_parameters: admin::parameters(config)?,
+        first_parameters: admin::parameters(config),
         limits: ShardLimits {
             concurrent_values_max: config.requests.concurrent_values_max,
             item_bytes_max: config.requests.item_bytes_max,
@@ -416,5 +412,5 @@ fn engine_settings(
         },
         shard_threads: threads.shards.iter().map(Arbiter::handle).collect(),
         background_thread: threads.anti_entropy.handle(),
-    })
+    }
 }

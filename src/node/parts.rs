@@ -6,14 +6,14 @@ use super::servers::Certificates;
 use super::upkeep::Upkeep;
 use super::variables::Variables;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use troupe_admin::model::FreeSpaceResp;
 use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
-use troupe_base::job::Stop;
+use troupe_base::job::{Progress, Stop};
 use troupe_engine::Engine;
 use troupe_gateway::metrics::CallMetrics;
 use troupe_store::journalled::NodeStore;
@@ -46,12 +46,12 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The latest reading of a value. Readings run on a thread of their own, one at a time. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Sample<T> {
-    state: Arc<Mutex<SampleState<T>>>,
+    state: Progress<SampleState<T>>,
     /// Held by the thread that reads.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct SampleState<T> {
     latest: T,
     reading_since: Option<Instant>,
@@ -60,30 +60,26 @@ struct SampleState<T> {
 impl<T: Clone + Send + 'static> Sample<T> {
     /// The result of the last reading that finished.
     pub(super) fn latest(&self) -> T {
-        self.state().latest.clone()
+        self.state.lock().latest.clone()
     }
 
     /// Takes a new reading. Returns after [`PATIENCE`] at the latest, and at once while an earlier reading hangs.
     pub(super) async fn refresh(self, read: impl FnOnce() -> T + Send + 'static) {
-        if self.state().reading_since.is_some_and(|since| since.elapsed() >= PATIENCE) {
+        if self.state.lock().reading_since.is_some_and(|since| since.elapsed() >= PATIENCE) {
             return;
         }
         let reading = async move {
             let turn = Arc::clone(&self.turn).lock_owned().await;
             let read = move || {
-                self.state().reading_since = Some(monotonic_now());
+                self.state.lock().reading_since = Some(monotonic_now());
                 let latest = read();
-                *self.state() = SampleState { latest, reading_since: None };
+                *self.state.lock() = SampleState { latest, reading_since: None };
                 drop(turn);
             };
             blocking::run(read).await
         };
         // Without time or without a thread, the previous reading stays.
         let _ = timeout(PATIENCE, reading).await;
-    }
-
-    fn state(&self) -> MutexGuard<'_, SampleState<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use troupe_base::ids::NodeId;
 use troupe_base::job;
 use troupe_base::whole_file::sync_dir;
@@ -13,9 +12,6 @@ use troupe_control::layout::{LayoutVersion, StagedRole};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_transport::Goodbye;
 use troupe_transport::tcp::Tcp;
-
-/// How often the layout is checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Disconnects nodes that have lost their role, readmits those that are to get one, and tells the control plane if this
 /// node is the one that is refused. Returns a task that repeats this forever.
@@ -31,12 +27,15 @@ pub(super) fn exclude_removed(own: NodeId, control: Control, tcp: Arc<Tcp>) -> i
         excluded = removed;
     };
     update(&control, &tcp);
-    job::every(CHECK_INTERVAL, async move || {
-        update(&control, &tcp);
-        if !control.is_current() && tcp.rejections().iter().any(|(_, why)| *why == Goodbye::Removed) {
-            control.turned_away().await;
+    async move {
+        loop {
+            job::next_second().await;
+            update(&control, &tcp);
+            if !control.is_current() && tcp.rejections().iter().any(|(_, why)| *why == Goodbye::Removed) {
+                control.turned_away().await;
+            }
         }
-    })
+    }
 }
 
 /// Nodes that an operator removed from the layout and that have handed over their shards.

@@ -28,9 +28,6 @@ use troupe_store::journalled::NodeStore;
 use troupe_transport::tcp::{KnownPeers, Tcp, TcpOptions};
 use troupe_transport::{Duplicate, PeerAddr, RpcSecret, Services, Transport};
 
-/// How often changes to the known peers are passed on and saved.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
 /// How often the ping counts are saved while the store commits. A crash loses the later ones.
 const PING_COUNTS_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -41,7 +38,8 @@ pub(super) struct Rpc {
     /// Where other nodes reach it, if that is known.
     public_addr: Option<String>,
     tcp: Arc<Tcp>,
-    counted: Arc<CountedPeers>,
+    /// The same, with request counters.
+    pub(super) counted: Arc<CountedPeers>,
     has_secret: bool,
     bootstrap_peers: Vec<PeerAddr>,
     store: Arc<NodeStore>,
@@ -77,16 +75,13 @@ impl Rpc {
             ping_counts: saved_peers.ping_counts,
         };
         let tcp = Tcp::new(options, listener)?;
-        let has_secret = config.rpc.secret.is_some();
-        let counted = CountedPeers::new(tcp.clone());
-        let bootstrap_peers = config.rpc.bootstrap_peers.clone();
         Ok(Rpc {
             addr,
             public_addr,
+            counted: CountedPeers::new(tcp.clone()),
             tcp,
-            counted,
-            has_secret,
-            bootstrap_peers,
+            has_secret: config.rpc.secret.is_some(),
+            bootstrap_peers: config.rpc.bootstrap_peers.clone(),
             store: Arc::clone(store),
             peers_file,
             tasks: Vec::new(),
@@ -98,17 +93,12 @@ impl Rpc {
         self.peers_file.boot
     }
 
-    /// The transport to the other nodes, with its request counters.
-    pub(super) fn counted(&self) -> Arc<CountedPeers> {
-        Arc::clone(&self.counted)
-    }
-
-    /// The same transport, for the engine of `node`.
+    /// The transport, for the engine of `node`.
     pub(super) fn transport(&self, node: NodeId) -> EngineTransport {
         let addr = self.public_addr.as_deref().and_then(|addr| AdvertisedAddr::new(addr).ok());
         let tcp = Arc::clone(&self.tcp);
         EngineTransport {
-            peers: self.counted(),
+            peers: self.counted.clone(),
             own: MemberId::new(node, self.boot(), addr),
             on_cluster: Box::new(move |cluster, format| {
                 tcp.raise_format(format);
@@ -263,14 +253,14 @@ async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) 
 
 /// Passes the addresses that membership discovers to the transport, so that it connects to every member.
 async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
-    job::every(CHECK_INTERVAL, async move || {
+    loop {
         for (node, member) in membership.members().iter() {
             if let Some(addr) = &member.addr {
                 tcp.learn(node, addr.as_str());
             }
         }
-    })
-    .await;
+        job::next_second().await;
+    }
 }
 
 #[derive(Clone)]
@@ -305,7 +295,7 @@ impl PeersFile {
             if state != saved && self.save(peers).await {
                 saved = state;
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            job::next_second().await;
             if due <= monotonic_now() || tokio::time::timeout_at(due.into(), changes.changed()).await.is_err()
             {
                 commit = store.last_commit();

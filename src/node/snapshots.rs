@@ -12,7 +12,6 @@ use super::identity;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use rustix::fs::statvfs;
 use std::ffi::OsStr;
 use std::fs;
 use std::fs::File;
@@ -24,6 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 use troupe_admin::limits::SNAPSHOTS_REQUESTED_MAX;
+use troupe_admin::local::free_space;
 use troupe_base::cluster_time::cluster_now;
 use troupe_base::job::{Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
@@ -39,7 +39,7 @@ use troupe_store::lmdb::CopyError;
 const FOLDER: &str = "snapshots";
 const NAME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const AUTOMATIC: &str = "-auto";
-const PARTIAL: &str = ".partial";
+const PARTIAL: &str = "partial";
 
 /// How many automatic snapshots are kept. On a disk without room for one more, all but the newest make way for it.
 const AUTOMATIC_MAX: usize = 2;
@@ -165,7 +165,7 @@ impl SnapshotsInner {
         let mut older = of_kind(&self.dir, AUTOMATIC);
         older.truncate(older.len().saturating_sub(AUTOMATIC_MAX));
         for (_, path) in older {
-            discard(&path).map_err(|source| SnapshotError::Io { path, source })?;
+            discard(&path).map_err(failed(&path))?;
         }
         Ok(Duration::ZERO)
     }
@@ -200,10 +200,6 @@ impl SnapshotsInner {
     }
 
     fn take_alone(&self, kind: &str) -> Result<PathBuf, SnapshotError> {
-        let failed = |path: &Path| {
-            let path = path.to_owned();
-            move |source| SnapshotError::Io { path, source }
-        };
         if self.stop.has_begun() {
             return Err(SnapshotError::Stopping);
         }
@@ -211,7 +207,7 @@ impl SnapshotsInner {
         remove_partial(&self.dir).map_err(failed(&self.dir))?;
         let all_bytes = self.bytes()?;
         let needed = all_bytes.saturating_add(FREE_BYTES_MIN);
-        let mut free = free_bytes(&self.dir).map_err(failed(&self.dir))?;
+        let mut free = free_bytes(&self.dir);
         if free < needed && kind == AUTOMATIC {
             free += make_room(&self.dir, needed - free).map_err(failed(&self.dir))?;
         }
@@ -224,7 +220,7 @@ impl SnapshotsInner {
             progress.all_bytes = all_bytes;
         }
         let path = unused_name(&self.dir, kind);
-        let partial = with_suffix(&path, PARTIAL);
+        let partial = path.with_added_extension(PARTIAL);
         let written = self.write(&partial).and_then(|()| {
             // The rename marks the snapshot as complete.
             fs::rename(&partial, &path).and_then(|()| sync_dir(&self.dir)).map_err(failed(&path))
@@ -252,7 +248,7 @@ impl SnapshotsInner {
                 abort_reason = Some(SnapshotError::Stopping);
                 return ControlFlow::Break(());
             }
-            let free = free_bytes(&self.dir).unwrap_or(u64::MAX);
+            let free = free_bytes(&self.dir);
             if free < FREE_BYTES_MIN {
                 let dir = self.dir.clone();
                 abort_reason = Some(SnapshotError::NoRoom { dir, needed: FREE_BYTES_MIN, free });
@@ -270,9 +266,13 @@ impl SnapshotsInner {
         let key = partial.join(identity::KEY_FILE);
         fs::copy(self.metadata_dir.join(identity::KEY_FILE), &key)
             .and_then(|_| File::open(&key)?.sync_all())
-            .map_err(|source| SnapshotError::Io { path: key, source })?;
-        checksums::write(partial).map_err(|source| SnapshotError::Io { path: partial.to_owned(), source })
+            .map_err(failed(&key))?;
+        checksums::write(partial).map_err(failed(partial))
     }
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> SnapshotError {
+    move |source| SnapshotError::Io { path: path.to_owned(), source }
 }
 
 fn now() -> SystemTime {
@@ -310,15 +310,9 @@ fn unused_name(dir: &Path, kind: &str) -> PathBuf {
     dir.join(format!("{name}{kind}"))
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
-}
-
 /// Removes a snapshot. A crash leaves it either complete or not recognisable as a snapshot.
 fn discard(path: &Path) -> io::Result<()> {
-    let partial = with_suffix(path, PARTIAL);
+    let partial = path.with_added_extension(PARTIAL);
     fs::rename(path, &partial)?;
     fs::remove_dir_all(partial)
 }
@@ -348,16 +342,16 @@ fn disk_usage(path: &Path) -> io::Result<u64> {
 fn remove_partial(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == &PARTIAL[1..]) {
+        if path.extension().is_some_and(|extension| extension == PARTIAL) {
             fs::remove_dir_all(path)?;
         }
     }
     Ok(())
 }
 
-fn free_bytes(dir: &Path) -> io::Result<u64> {
-    let disk = statvfs(dir)?;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+/// If the disk does not tell, a write finds out.
+fn free_bytes(dir: &Path) -> u64 {
+    free_space(dir).map_or(u64::MAX, |space| space.available)
 }
 
 #[cfg(test)]

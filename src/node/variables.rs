@@ -97,19 +97,14 @@ fn formatted(rates: Rates) -> BTreeMap<&'static str, String> {
 }
 
 fn changed(rates: Rates, name: &str, value: &str) -> Result<Rates, VariableError> {
-    let wrong = |expected| VariableError::Value { name: name.to_owned(), value: value.to_owned(), expected };
+    let rate = |expected| match value.parse() {
+        Ok(Bytes(bytes_per_s @ 1..)) => Ok(bytes_per_s),
+        _ => Err(VariableError::Value { name: name.to_owned(), value: value.to_owned(), expected }),
+    };
     match name {
         BYTES_PER_S if value == UNLIMITED => Ok(Rates { entropy: Rate::UNLIMITED, ..rates }),
-        BYTES_PER_S => match value.parse() {
-            Ok(Bytes(bytes_per_s)) if bytes_per_s > 0 => Ok(Rates { entropy: Rate { bytes_per_s }, ..rates }),
-            _ => Err(wrong(A_LIMIT_OF_BYTES)),
-        },
-        REPAIR_PER_S => match value.parse() {
-            Ok(Bytes(repair_bytes_per_s)) if repair_bytes_per_s > 0 => {
-                Ok(Rates { repair_bytes_per_s, ..rates })
-            }
-            _ => Err(wrong(A_RATE_OF_BYTES)),
-        },
+        BYTES_PER_S => Ok(Rates { entropy: Rate { bytes_per_s: rate(A_LIMIT_OF_BYTES)? }, ..rates }),
+        REPAIR_PER_S => Ok(Rates { repair_bytes_per_s: rate(A_RATE_OF_BYTES)?, ..rates }),
         _ => Err(VariableError::Unknown { name: name.to_owned() }),
     }
 }

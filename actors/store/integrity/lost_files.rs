@@ -14,10 +14,10 @@ use crate::epoch::{CloseWitness, FileIdentity};
 use crate::lmdb::{OpenError, page, reserve};
 use std::fs;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use troupe_base::whole_file::sync_dir;
+use troupe_base::whole_file::{self, sync_dir};
 
 const MAGIC: u32 = 0xBEEF_C0DE;
 const META_BYTES: usize = 152;
@@ -155,9 +155,7 @@ pub(super) const NAME: &str = "closed-cleanly";
 
 /// Records that `dir/data.mdb`, in its current state, was closed with `nonce`.
 pub(crate) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
-    let mut file = File::create(dir.join(NAME))?;
-    file.write_all(&encode(CloseWitness { nonce, file: file_identity(dir)? }))?;
-    file.sync_all()?;
+    whole_file::write(&dir.join(NAME), &encode(CloseWitness { nonce, file: file_identity(dir)? }))?;
     sync_dir(dir)
 }
 

@@ -8,11 +8,10 @@ use crate::lmdb::{CopyError, LmdbOptions, LmdbTree, OpenError, copy_rows};
 use crate::rows::Keyspace;
 use crate::{Epoch, StoreError};
 use std::fs;
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use troupe_base::whole_file::sync_dir;
+use troupe_base::whole_file::{self, sync_dir};
 
 /// Options for opening the store of a node.
 #[derive(Clone, Debug)]
@@ -49,8 +48,7 @@ impl NodeStore {
     /// [`OpenError`]; stored data is unchanged.
     pub fn open_in(home: &Path, options: &StoreOptions) -> Result<NodeStore, OpenError> {
         let dir = &home.join(FOLDER);
-        let made = home.join(MADE);
-        let was_made = fs::exists(&made).map_err(|source| OpenError::io(home, source))?;
+        let was_made = fs::exists(home.join(MADE)).map_err(|source| OpenError::io(home, source))?;
         fs::create_dir_all(dir).map_err(|source| OpenError::io(dir, source))?;
         let files = dir.join(FILES);
         lost_files::check(home, &files, was_made)?;
@@ -63,7 +61,7 @@ impl NodeStore {
         if !was_made {
             // Syncing the parent makes the new folders survive a crash.
             sync_dir(dir).map_err(|source| OpenError::io(dir, source))?;
-            write_durably(&made, MADE_TEXT).map_err(|source| OpenError::io(home, source))?;
+            mark_made(home).map_err(|source| OpenError::io(home, source))?;
         }
         Ok(store)
     }
@@ -87,7 +85,7 @@ impl NodeStore {
         let failed = |source| CopyError::from(OpenError::io(home, source));
         fs::create_dir_all(&dir).map_err(failed)?;
         // Written first, so that a missing store counts as lost and is not created empty.
-        write_durably(&home.join(MADE), MADE_TEXT).map_err(failed)?;
+        mark_made(home).map_err(failed)?;
         // The copy computes its own sums, which would certify a damaged row.
         marks::verify_control(self.tree())?;
         copy_rows(&self.snapshot()?, &dir.join(FILES), on_progress)?;
@@ -95,11 +93,9 @@ impl NodeStore {
     }
 }
 
-fn write_durably(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    path.parent().map_or(Ok(()), sync_dir)
+fn mark_made(home: &Path) -> io::Result<()> {
+    whole_file::write(&home.join(MADE), MADE_TEXT.as_bytes())?;
+    sync_dir(home)
 }
 
 /// The store of a node: a journal file in front of LMDB.

@@ -20,22 +20,14 @@ pub enum OpenError {
          finalised. Install the newer program; the store is unchanged",
         dir.display()
     )]
-    NewerFormat {
-        dir: PathBuf,
-        /// The format that is stored.
-        found: FormatVersion,
-    },
+    NewerFormat { dir: PathBuf, found: FormatVersion },
     /// An upgrade was skipped, or not finalised.
     #[error(
         "{} has format version {found}, and this program supports {SUPPORTED}: first install the release that added format \
          version {}, and run `troupe upgrade finalize`. The store is unchanged",
         dir.display(), found.0 + 1
     )]
-    OlderFormat {
-        dir: PathBuf,
-        /// The format that is stored.
-        found: FormatVersion,
-    },
+    OlderFormat { dir: PathBuf, found: FormatVersion },
     /// Stored data is missing. No empty store was created in its place.
     #[error(
         "{}: {loss}. Restore it from a backup; to give up everything that is stored here, the \
@@ -44,7 +36,6 @@ pub enum OpenError {
     )]
     Lost {
         dir: PathBuf,
-        /// What is missing.
         loss: FileLoss,
         /// The folder to remove in order to start empty.
         home: PathBuf,
@@ -60,17 +51,9 @@ pub enum OpenError {
     KeyspaceLost { dir: PathBuf, name: &'static str },
     /// An operation on a file in the folder failed.
     #[error("{}: {source}", dir.display())]
-    Io {
-        dir: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
+    Io { dir: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
-    Journal {
-        path: PathBuf,
-        /// What is wrong with it.
-        source: JournalError,
-    },
+    Journal { path: PathBuf, source: JournalError },
     /// The system refused the memory map.
     #[error(
         "{}: a map of {map_size} bytes does not fit into the free address space of this process: lower `lmdb_map_size`, \

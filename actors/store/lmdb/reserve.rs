@@ -49,7 +49,7 @@ impl DiskReserve {
         if self.is_held.load(Ordering::Relaxed) {
             return true;
         }
-        let has_room = self.disk().is_some_and(|disk| available(&disk) >= 2 * self.bytes);
+        let has_room = self.has_left(2 * self.bytes);
         if has_room && let Err(error) = allocate(&self.path, self.bytes) {
             log::debug!("{}: {error}", self.path.display());
             // A partial reserve is useless and only takes space.
@@ -62,7 +62,7 @@ impl DiskReserve {
 
     /// Whether the disk has this much free space in addition to the reserve.
     pub(super) fn has_left(&self, bytes: u64) -> bool {
-        bytes == 0 || self.left() >= bytes
+        self.left() >= bytes
     }
 
     /// The free space of the disk in addition to the reserve.

@@ -18,4 +18,5 @@ mod lane;
 mod losses;
 mod moments;
 mod recorded;
+mod small_files;
 mod stalled;
