@@ -273,7 +273,7 @@ fn the_guide_to_several_sites_leads_to_a_cluster_although_one_site_cannot_be_rea
     guide[1..].reverse();
     for Step { place, script } in guide {
         if place == "one site" {
-            machines.iter().for_each(serves);
+            machines[2].run("troupe healthcheck --wait 3m");
             machines[2].run(script);
             continue;
         }
@@ -290,9 +290,9 @@ fn the_guide_to_several_sites_leads_to_a_cluster_although_one_site_cannot_be_rea
             };
             machine.run(&script.replace("[::]", "$ADDRESS").replace("site=north", &format!("site={name}")));
         }
+        machines.iter().for_each(serves);
+        machines[0].run(&steps_of(MONITOR)[0].script.replace("10.0.0.11", "$ADDRESS"));
     }
-    machines.iter().for_each(serves);
-    machines[0].run(&steps_of(MONITOR)[0].script.replace("10.0.0.11", "$ADDRESS"));
     let layout = machines[2].run("troupe layout show");
     assert!(NAMES.iter().all(|zone| layout.contains(zone)) && layout.contains("degraded"), "{layout}");
     assert!(layout.contains("led from east, north"), "{layout}");
