@@ -616,9 +616,6 @@ pub const MEMBERS_MAX: usize = 16_384;
 /// the protocol tolerates.
 pub const MEMBERSHIP_INBOX_MAX: usize = 4096;
 
-/// Stores that a node may report; it has one. A report with more is ignored.
-pub const REPORTED_STORES_MAX: usize = 1024;
-
 /// Its own past starts that a node records, to detect that another process ran under its id. A peer's report that is
 /// more starts old proves nothing.
 pub const STARTS_REMEMBERED_MAX: usize = 256;
@@ -728,8 +725,13 @@ pub const CHECKPOINT_JOURNAL_PARTS: u64 = 4;
 /// Until then, a scan passes each removal and the row that it hides.
 pub const CHECKPOINT_ITEM_REMOVALS: usize = 4_096;
 
-/// How long a row stays out of the tree when little is written, in milliseconds.
+/// How long a row stays out of the tree, in milliseconds.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 10_000;
+
+/// While the journal holds fewer bytes, rows wait for [`CHECKPOINT_SMALL_INTERVAL_MS`] instead. A checkpoint rewrites
+/// dozens of pages even for one row.
+pub const CHECKPOINT_SMALL_BYTES: u64 = 256 << 10;
+pub const CHECKPOINT_SMALL_INTERVAL_MS: u64 = 120_000;
 
 /// Bounds of the rows per checkpoint transaction (fewer when space is short). The number adapts so that a transaction
 /// writes for about [`CHECKPOINT_STEP_MS`], because a group's sync waits while the disk writes its pages.
@@ -1159,6 +1161,9 @@ pub const EXPIRY_UNIX_MS_MAX: u64 = 253_402_300_799_999;
 /// Time from one pass over the due values to the next. Range polls and watches learn of an expiry this late. A pass that
 /// finds any costs a commit.
 pub const EXPIRY_PASS_INTERVAL_MS: u64 = 100;
+
+/// The same while no value is about to expire. Only a value with a shorter life is deleted later for that.
+pub const EXPIRY_IDLE_INTERVAL_MS: u64 = 1000;
 
 /// Time after a pass that failed. The next one counts all due values again.
 pub const EXPIRY_RETRY_MS: u64 = 1000;

@@ -8,8 +8,48 @@
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// What a disk writes as a whole or not at all.
+const SECTOR_BYTES: usize = 512;
+
+/// A file that is saved often. Clones share it.
+#[derive(Clone, Debug)]
+pub struct WholeFile {
+    folder: PathBuf,
+    name: &'static str,
+    /// The content, if it is known to be durable.
+    saved: Arc<Mutex<Option<Vec<u8>>>>,
+}
+
+impl WholeFile {
+    pub fn new(folder: &Path, name: &'static str) -> WholeFile {
+        WholeFile { folder: folder.to_owned(), name, saved: Arc::default() }
+    }
+
+    /// Like [`replace`], but a change within one sector is made in place, with one flush instead of three.
+    ///
+    /// # Errors
+    /// As for [`replace`].
+    pub fn save(&self, bytes: Vec<u8>) -> io::Result<()> {
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        if !saved.take().is_some_and(|old| self.overwrite(&old, &bytes)) {
+            replace(&self.folder, self.name, &bytes)?;
+        }
+        *saved = Some(bytes);
+        Ok(())
+    }
+
+    /// Returns whether `new` is durable.
+    fn overwrite(&self, old: &[u8], new: &[u8]) -> bool {
+        let sectors = old.chunks(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
+        let is_atomic = old.len() == new.len() && sectors.filter(|(old, new)| old != new).count() <= 1;
+        let write = |file: File| file.write_all_at(new, 0).and_then(|()| file.sync_data());
+        is_atomic && File::options().write(true).open(self.folder.join(self.name)).and_then(write).is_ok()
+    }
+}
 
 /// Durably replaces the file `name` in `folder`. After a crash the file has either the old or the new content. The call
 /// needs free space only if the content is longer than both previous versions.
@@ -32,6 +72,20 @@ pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     folder.sync_all()
 }
 
+/// Creates `folder` unless it exists. It creates no parent, because that may be on a disk that is not mounted.
+///
+/// # Errors
+/// An I/O error.
+pub fn create_dir(folder: &Path) -> io::Result<()> {
+    match fs::create_dir(folder) {
+        Err(_) if folder.is_dir() => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(io::Error::other("its parent folder is missing: mount its disk, or create that folder"))
+        }
+        outcome => outcome,
+    }
+}
+
 /// Makes new and removed names in a folder durable.
 ///
 /// # Errors
@@ -40,8 +94,11 @@ pub fn sync_dir(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Overwrites the file in place, which keeps its blocks allocated.
-fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Overwrites or creates a file and syncs it, but not its folder. It keeps its blocks, and a crash may tear it.
+///
+/// # Errors
+/// An I/O error.
+pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;

@@ -1,25 +1,24 @@
 //! Monitors whether this node's disk accepts writes, for peers and operators.
 
+use super::lane::Lane;
 use actix::Addr;
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
+use troupe_base::job::Progress;
+use troupe_base::{blocking, job, whole_file};
 use troupe_store::CommitError;
 use troupe_store::lane::actor::{CheckFreeSpace, LaneActor};
 use troupe_transport::DiskState;
 
-/// How often the lane is checked for free space.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a byte is written to a disk at rest, to notice that it hangs. Otherwise the lane's commits show that.
+const TOUCH_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How often a byte is written, so that a hanging disk is noticed even without client writes.
-const TOUCH_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while commits are not synced yet, because the lane of a relaxed store does not wait for the disk.
+const UNSYNCED_TOUCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A disk that takes longer counts as stuck. By then, clients have used up most of their timeout.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
@@ -29,15 +28,11 @@ const FILE: &str = "heartbeat";
 
 /// The last observed state of the disk. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk(Arc<Mutex<DiskState>>);
+pub(super) struct Disk(Progress<DiskState>);
 
 impl Disk {
     pub(super) fn state(&self) -> DiskState {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn is(&self, state: DiskState) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = state;
+        self.0.get()
     }
 
     /// Awaits `work`, and marks the disk as stuck while it takes too long. No other check runs meanwhile, because it
@@ -47,15 +42,18 @@ impl Disk {
         if let Ok(outcome) = timeout(STUCK_AFTER, &mut work).await {
             return outcome;
         }
-        self.is(DiskState::Stuck);
+        *self.0.lock() = DiskState::Stuck;
         work.await
     }
 
     /// Watches the disk under `dir` until the task is aborted.
-    pub(super) fn watch(&self, dir: &Path, lane: Addr<LaneActor>) -> JoinHandle<()> {
-        let check_lane = move || check_lane(lane.clone());
-        let dir = dir.to_owned();
-        actix_rt::spawn(keep_watching(self.clone(), check_lane, move || _ = touch(&dir)))
+    pub(super) fn watch(&self, dir: &Path, lane: &Lane) -> JoinHandle<()> {
+        let actor = lane.actor.clone();
+        let check_lane = move || check_lane(actor.clone());
+        let store = Arc::clone(&lane.store);
+        let path = dir.join(FILE);
+        let touch = move || _ = whole_file::write(&path, b"1");
+        actix_rt::spawn(keep_watching(self.clone(), check_lane, move || store.is_synced(), touch))
     }
 }
 
@@ -63,19 +61,20 @@ impl Disk {
 async fn keep_watching<Check: Future<Output = DiskState>>(
     disk: Disk,
     check_lane: impl Fn() -> Check,
+    is_synced: impl Fn() -> bool,
     touch: impl Fn() + Clone + Send + 'static,
 ) {
-    let mut interval = tokio::time::interval(CHECK_INTERVAL);
     let mut touched: Option<Instant> = None;
     loop {
-        interval.tick().await;
-        if touched.is_none_or(|at| at.elapsed() >= TOUCH_INTERVAL) {
+        let pause = if is_synced() { TOUCH_INTERVAL } else { UNSYNCED_TOUCH_INTERVAL };
+        if touched.is_none_or(|at| at.elapsed() >= pause) {
             touched = Some(monotonic_now());
             // If no thread can be started, this check is skipped.
             let _ = disk.waits_for(blocking::run(touch.clone())).await;
         }
         let state = disk.waits_for(check_lane()).await;
-        disk.is(state);
+        *disk.0.lock() = state;
+        job::next_second().await;
     }
 }
 
@@ -87,17 +86,10 @@ async fn check_lane(lane: Addr<LaneActor>) -> DiskState {
     }
 }
 
-/// Writes one byte to the disk. This works on a full disk too, because the file's block is already allocated.
-fn touch(dir: &Path) -> io::Result<()> {
-    let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
-    file.write_all_at(b"1", 0)?;
-    file.sync_data()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::mpsc;
+    use std::sync::{Mutex, mpsc};
 
     async fn becomes(disk: &Disk, state: DiskState) {
         let polling = async {
@@ -114,7 +106,8 @@ mod tests {
         let is_over = Arc::new(Mutex::new(is_over));
         let touch = move || _ = is_over.lock().unwrap().recv();
         let disk = Disk::default();
-        let watching = actix_rt::spawn(keep_watching(disk.clone(), || async { DiskState::Full }, touch));
+        let watching =
+            actix_rt::spawn(keep_watching(disk.clone(), || async { DiskState::Full }, || true, touch));
         becomes(&disk, DiskState::Stuck).await;
         drop(go_on);
         becomes(&disk, DiskState::Full).await;
@@ -124,7 +117,7 @@ mod tests {
     #[actix_rt::test]
     async fn an_unresponsive_lane_marks_the_disk_as_stuck() {
         let disk = Disk::default();
-        let watching = actix_rt::spawn(keep_watching(disk.clone(), std::future::pending, || ()));
+        let watching = actix_rt::spawn(keep_watching(disk.clone(), std::future::pending, || true, || ()));
         becomes(&disk, DiskState::Stuck).await;
         watching.abort();
     }

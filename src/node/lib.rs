@@ -54,7 +54,7 @@ use troupe_admin::Program;
 use troupe_admin::finish_abandoned_deletions;
 use troupe_admin::health::config_mismatches;
 use troupe_base::ids::NodeId;
-use troupe_base::job::Stop;
+use troupe_base::job::{Progress, Stop};
 use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::Config;
@@ -72,7 +72,7 @@ use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_shard::ShardLimits;
 use troupe_store::CommitError;
 use troupe_store::lane::actor::OnBroken;
-use troupe_transport::Subsystem;
+use troupe_transport::{Environment, Subsystem};
 use upkeep::{BackupSettings, Upkeep};
 use variables::Variables;
 
@@ -133,8 +133,7 @@ impl Node {
         let garage = upkeep::read(config)?;
         let connection_limits = ConnectionLimits::make(config.connections_max, more_threads(config))?;
         let dir = &config.metadata_dir;
-        std::fs::create_dir_all(dir)
-            .map_err(|source| NodeError::MetadataDir { path: dir.clone(), source })?;
+        identity::prepare_dir(config)?;
         new_cluster::check_finished(dir)?;
         removed::check(dir)?;
         let (failures, failed) = mpsc::unbounded_channel();
@@ -151,11 +150,11 @@ impl Node {
         let identity = identity::read_or_create(dir)?;
         let id = identity.node;
         let disk = Disk::default();
-        let watching = disk.watch(dir, lane.actor.clone());
+        let watching = disk.watch(dir, &lane);
         let mut rpc = Rpc::bind(config, &identity, &lane.store, disk.clone())?;
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
-        let settings = engine_settings(config, program, &identity, &threads, had_store)?;
+        let settings = engine_settings(config, program, &identity, &threads, had_store);
         let configured = settings.first_parameters.clone();
         let clock = last_time::resumed_clock(dir);
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
@@ -166,12 +165,10 @@ impl Node {
         {
             log::warn!("{warning}");
         }
-        let time_saver = TimeSaver::start(dir.clone(), clock);
+        let time_saver = TimeSaver::start(dir, clock);
 
         let stop = Stop::default();
         let metrics = Arc::new(CallMetrics::default());
-        let store = lane.store.clone();
-        let peering = rpc.peering();
         let upkeep = Upkeep::start(config, backup, garage, id, &engine, &lane, &stop)?;
         let is_open = Arc::new(AtomicBool::new(false));
         let backup_stop = upkeep.backup_stop.clone();
@@ -180,19 +177,19 @@ impl Node {
             control: control.clone(),
             shards,
             disk,
-            rpc: rpc.counted(),
-            latest: Arc::default(),
+            rpc: rpc.counted.clone(),
+            latest: Progress::default(),
         };
         let top = Arc::new(Top::default());
         let backups = upkeep.backup_service.clone();
         let data = Arc::new(ClusterData { replicas: replicas.clone(), control: control.clone(), backups });
         let node = Arc::new(NodeParts {
             dir: dir.clone(),
-            store,
+            store: lane.store.clone(),
             free_space: Sample::default(),
             tree: Sample::default(),
             engine: engine.clone(),
-            peering,
+            peering: rpc.peering(),
             prober: prober.clone(),
             variables: Variables::start(dir, engine.entropy.clone(), upkeep.repairs.clone()),
             upkeep,
@@ -228,16 +225,14 @@ impl Node {
             source,
         })?;
         let K2vServer { addrs, server, gate, stop: k2v } = k2v;
-        let rpc_addr = rpc.addr;
-        let admin_addr = admin.addr;
         let bound = addrs.first().copied();
         let k2v_text = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
-        let line = format!("node {id} started: K2V API on {k2v_text}, RPC on {rpc_addr}");
+        let line = format!("node {id} started: K2V API on {k2v_text}, RPC on {}", rpc.addr);
         let outlived = rpc.end_if_outlived(dir, failures.clone());
         Ok(Node {
             id,
             k2v_addr: bound,
-            admin_addr,
+            admin_addr: admin.addr,
             control,
             stop_signals,
             engine,
@@ -278,8 +273,7 @@ impl Node {
     /// in progress, makes accepted writes durable and closes the store. `on_stop` is called when the stop begins.
     ///
     /// # Errors
-    /// A fatal failure, such as [`NodeError::StoreBroken`], or [`NodeError::Open`] if the store could not be closed
-    /// cleanly.
+    /// A fatal failure, such as [`NodeError::StoreBroken`].
     pub async fn run_until_signal(mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         if let Err(failure) = self.wait_to_stop(on_stop).await {
             if self.k2v_port.was_opened() {
@@ -310,7 +304,7 @@ impl Node {
     /// Stops the node as [`Node::run_until_signal`] does.
     ///
     /// # Errors
-    /// [`NodeError::Open`] if the store could not be closed cleanly; nothing is lost then either.
+    /// The same.
     pub async fn stop(self) -> Result<(), NodeError> {
         let Node {
             id,
@@ -351,7 +345,9 @@ impl Node {
         if let Ok(failure) = failed.try_recv() {
             return Err(failure);
         }
-        store.close_clean()?;
+        if let Err(error) = store.close_clean() {
+            log::warn!("the stop cannot be recorded, so the next start takes it for a crash: {error}");
+        }
         log::logger().flush();
         log::info!("node {id} stopped");
         Ok(())
@@ -378,7 +374,11 @@ impl EngineThreads {
 
 /// Also records that the node is verifying its data, which must precede any commit.
 fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, NodeError> {
-    let positions = rpc.positions();
+    let store = Arc::clone(&lane.store);
+    let positions = Arc::new(move || Environment {
+        id: store.environment_number(),
+        sequence: store.last_commit().sequence,
+    });
     let incarnation = OpenedIncarnation::open(dir, positions(), rpc.boot(), rand::random())?;
     Ok(EngineStores {
         store: Arc::clone(&lane.store) as _,
@@ -394,14 +394,14 @@ fn engine_settings(
     identity: &Identity,
     threads: &EngineThreads,
     had_store: bool,
-) -> Result<EngineSettings, NodeError> {
+) -> EngineSettings {
     let hostname = troupe_admin::hostname();
-    Ok(EngineSettings {
+    EngineSettings {
         node_key: identity.key,
         seed: rand::random(),
         about: About { version: program.to_string(), hostname },
         has_peers: !config.rpc.bootstrap_peers.is_empty(),
-        first_parameters: admin::parameters(config)?,
+        first_parameters: admin::parameters(config),
         limits: ShardLimits {
             concurrent_values_max: config.requests.concurrent_values_max,
             item_bytes_max: config.requests.item_bytes_max,
@@ -412,5 +412,5 @@ fn engine_settings(
         },
         shard_threads: threads.shards.iter().map(Arbiter::handle).collect(),
         background_thread: threads.anti_entropy.handle(),
-    })
+    }
 }

@@ -8,16 +8,19 @@ pub use self::core::{DuePage, ExpiryPass};
 
 use actix::ArbiterHandle;
 use futures_util::future::join_all;
+use std::ops::ControlFlow;
 use std::time::Duration;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::NodeId;
 use troupe_base::job;
 use troupe_base::job::Progress;
-use troupe_base::limits::{CLOCK_JUMP_MS_MIN, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RETRY_MS};
+use troupe_base::limits::{
+    CLOCK_JUMP_MS_MIN, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RETRY_MS,
+};
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
-use troupe_store::{Store, StoreError, StoreSnapshot};
+use troupe_store::{Snapshot, Store, StoreError, StoreSnapshot};
 
 /// Counters of the deletion of expired values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -58,9 +61,8 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
     job::repeat(async move || {
         let ClusterTime { earliest: now, deletes_upto: upto, .. } = shards.time().now();
         let began = monotonic_now();
-        let hidden = || read(&**shards.store(), |snapshot| ExpiryPass::new(now).next_page(snapshot));
-        let is_held_back =
-            now.0.saturating_sub(upto.0) > CLOCK_JUMP_MS_MIN && matches!(hidden(), Ok(Some(_)));
+        let is_held_back = now.0.saturating_sub(upto.0) > CLOCK_JUMP_MS_MIN
+            && is_any_due(&**shards.store(), now) == Ok(true);
         progress.lock().is_held_back = is_held_back;
         let deleted = pass(&shards, upto, &progress).await;
         let failure = deleted.and(announce(&shards, &mut announcer).await).err();
@@ -72,12 +74,23 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
             return Some(Duration::from_millis(EXPIRY_RETRY_MS));
         }
         progress.lock().lag_ms = 0;
-        Some(
-            (began + Duration::from_millis(EXPIRY_PASS_INTERVAL_MS))
-                .saturating_duration_since(monotonic_now()),
-        )
+        let soon = WallMs(now.0.saturating_add(EXPIRY_IDLE_INTERVAL_MS + EXPIRY_PASS_INTERVAL_MS));
+        let is_idle = announcer.is_none() && is_any_due(&**shards.store(), soon) == Ok(false);
+        let pause_ms = if is_idle { EXPIRY_IDLE_INTERVAL_MS } else { EXPIRY_PASS_INTERVAL_MS };
+        Some(Duration::from_millis(pause_ms).saturating_sub(began.elapsed()))
     })
     .await;
+}
+
+fn is_any_due(store: &dyn Store, at: WallMs) -> Result<bool, String> {
+    let mut is_any = false;
+    read(store, |snapshot| {
+        snapshot.scan_due(None, at, &mut |_| {
+            is_any = true;
+            ControlFlow::Break(())
+        })
+    })?;
+    Ok(is_any)
 }
 
 /// One pass over the store. Returns the last error, if there was any.

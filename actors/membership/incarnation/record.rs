@@ -1,11 +1,12 @@
-//! The file `incarnation`: a node's own state and its peers' reports. It is replaced atomically.
+//! The file `incarnation`: a node's own state and its peers' reports. What changes with each report comes first, so
+//! that a save [overwrites one sector](troupe_base::whole_file::WholeFile::save).
 //!
 //! ```text
-//! "TRPI" ‖ format u8 ‖ incarnation ‖ saved ‖ starts ‖ count varint ‖ count × (node [32] ‖ report) ‖ CRC32C of all before, u32 BE
+//! CRC32C of the rest, u32 BE ‖ "TRPI" ‖ format u8 ‖ incarnation ‖ saved ‖ count varint ‖ count × (node [32] ‖ report) ‖ starts
 //!
-//! saved = 0 ‖ stores ‖ is_new u8   verifying, since it had these stores
+//! saved = 0 ‖ store ‖ is_new u8   verifying, since it had this store
 //!       | 1 ‖ loss                 lost data, and has not recovered
-//!       | 2 ‖ stores               intact, with these stores
+//!       | 2 ‖ store               intact, with this store
 //! starts = count varint ‖ count × boot varint   the latest, the present one last
 //! ```
 
@@ -27,15 +28,15 @@ pub enum SavedState {
     /// It was verifying its data.
     Verifying {
         /// Its commits when verification began.
-        since: Vec<Environment>,
-        /// Whether its stores were empty then.
+        since: Environment,
+        /// Whether its store was empty then.
         is_new: bool,
     },
     /// It had lost data.
     Lost(DataLoss),
     Intact {
         /// A lower bound of its commits.
-        stores: Vec<Environment>,
+        store: Environment,
     },
 }
 
@@ -44,10 +45,10 @@ pub enum SavedState {
 pub struct IncarnationRecord {
     pub incarnation: IncarnationId,
     pub saved: SavedState,
-    /// Its latest boot numbers, the current one last.
-    pub starts: Vec<u64>,
     /// The newest report from each peer.
     pub heard: BTreeMap<NodeId, CommitReport>,
+    /// Its latest boot numbers, the current one last.
+    pub starts: Vec<u64>,
 }
 
 /// The file cannot be decoded.
@@ -72,13 +73,12 @@ impl IncarnationRecord {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
         bytes.extend(postcard::to_allocvec(self).expect("maps know their lengths, and a vector grows"));
-        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-        bytes
+        [crc32c::crc32c(&bytes).to_be_bytes().as_slice(), &bytes].concat()
     }
 
     /// Reads the file.
     pub fn decode(bytes: &[u8]) -> Result<IncarnationRecord, RecordError> {
-        let (body, sum) = bytes.split_last_chunk::<4>().ok_or(RecordError::Damaged)?;
+        let (sum, body) = bytes.split_first_chunk::<4>().ok_or(RecordError::Damaged)?;
         let (format, state) =
             body.strip_prefix(MAGIC).and_then(<[u8]>::split_first).ok_or(RecordError::Damaged)?;
         if u32::from_be_bytes(*sum) != crc32c::crc32c(body) {
@@ -104,7 +104,7 @@ pub enum DataLoss {
         /// The newest local commit.
         mine: u64,
     },
-    /// The stores are new, but a peer has a record of this node.
+    /// The store is new, but a peer has a record of this node.
     Wiped,
     /// A peer recorded a run that this disk does not know: the disk is older, or a copy of it ran.
     Copied,

@@ -109,9 +109,7 @@ impl BackupService {
             }
             Request::CreateBucket(id) => encode(&create_bucket(control, *id).await?),
             Request::CreateKey(key) => encode(&create_key(control, key).await?),
-            Request::RestrictKey(key) => {
-                encode(&restrict_key(control, key, replicas.time().now().latest.0).await?)
-            }
+            Request::RestrictKey(key) => encode(&restrict_key(control, key, latest()?.0).await?),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
             Request::Note { run, time } => {
