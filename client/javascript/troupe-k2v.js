@@ -1165,6 +1165,7 @@ const OPTIONS = {
     test: (value) => value === 0 || (isPositive(value) && value <= DELAY_DAYS_MAX * 86_400),
   },
   delete: ACTION,
+  discardUnsent: BOOLEAN,
   end: { ...STRING, narrows: true },
   endpoints: {
     what: 'a URL or an array of URLs',
@@ -1188,8 +1189,10 @@ const OPTIONS = {
   limit: { what: 'a whole number', test: (value) => Number.isSafeInteger(value) && value >= 0 },
   max: INTEGER,
   maxAttempts: COUNT,
+  merge: FUNCTION,
   method: { what: 'GET, HEAD, PUT or DELETE', test: (value) => ['GET', 'HEAD', 'PUT', 'DELETE'].includes(value) },
   min: INTEGER,
+  name: { ...NAME, narrows: true },
   onInterruption: FUNCTION,
   pageSize: COUNT,
   partitionKey: NAME,
@@ -1548,6 +1551,10 @@ class Caller {
     this.#surveyPause = SILENCE_MAX
     if (this.#current !== endpoint) return
     this.#current = this.#endpoints[(this.#endpoints.indexOf(endpoint) + 1) % this.#endpoints.length]
+  }
+
+  get bucket() {
+    return this.#bucket
   }
 
   /** The present time, or the nodes' if this machine's clock was found wrong. */
@@ -2074,3 +2081,6 @@ function fromBase64(text) {
   for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at)
   return bytes
 }
+
+/** For local-copy.js. It is no part of the interface. */
+export const internal = { Content, Partition, checkKey, checked, encodeValue, isTransient, randomName, write }

@@ -30,6 +30,7 @@ from ._items import (
     Version,
     Write,
 )
+from ._local_copy import LocalCopy, LocalItem, SyncError, SyncStatus
 from ._queue import QueueStats
 from ._rate_limit import Verdict
 from ._signing import Credentials
@@ -60,6 +61,8 @@ __all__ = [
     "Job",
     "K2VError",
     "Lease",
+    "LocalCopy",
+    "LocalItem",
     "Lock",
     "LockLost",
     "LockTimeout",
@@ -76,6 +79,8 @@ __all__ = [
     "Reset",
     "Result",
     "SlowDown",
+    "SyncError",
+    "SyncStatus",
     "Unavailable",
     "Value",
     "Verdict",

@@ -116,3 +116,33 @@ SERVER_TIME_MAX = 253_402_300_800
 
 PRESIGNED_SECONDS_MAX = 604_800
 """The longest life of a presigned URL that a server accepts."""
+
+COPY_BATCH_ITEMS_MAX = 500
+"""The items that a `LocalCopy` sends in one batch."""
+
+COPY_BATCH_BYTES_MAX = 256 << 10
+"""The length of their values in base64. A larger item is sent alone."""
+
+COPY_BATCH_PAUSE = 0.2
+"""The pause after a batch, in which keystrokes gather for the next."""
+
+COPY_BATCH_LIFE = 1800.0
+"""After this long no copy of a batch can be applied: a call lasts at most ten minutes, and its id twenty more."""
+
+COPY_BACKOFF_BASE = 0.25
+"""The longest first pause of a `LocalCopy` after a failure. It doubles each time."""
+
+COPY_BACKOFF_MAX = 15.0
+"""None of these pauses is longer."""
+
+COPY_REFUSAL_PAUSE = 600.0
+"""How often refused items are sent again, in case a limit was raised."""
+
+COPY_POLL_PAUSE = 0.25
+"""How often a `LocalCopy` looks for what other processes have written to its file."""
+
+COPY_BUSY_MAX = 60.0
+"""How long it waits for their transactions. Then the caller sees `sqlite3.OperationalError`."""
+
+COPY_FAREWELL_TIMEOUT = 3.0
+"""How long `erase` tries to delete the device's receipt. Otherwise that small item stays."""
