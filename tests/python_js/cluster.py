@@ -31,15 +31,16 @@ CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST
 
 
 class Cluster:
-    def __init__(self, troupe: str, folder: Path, cleanup: ExitStack) -> None:
+    def __init__(self, troupe: str, folder: Path, cleanup: ExitStack, size: int = 3, variables: dict | None = None):
         self.troupe, self.folder, self.cleanup = troupe, folder, cleanup
+        self.variables = variables or {}
         self.key = (f"GK{secrets.token_hex(12)}", secrets.token_hex(32))
-        self.k2v_ports = [self.reserve_port() for _ in range(3)]
-        rpc_ports, rpc_secret = [self.reserve_port() for _ in range(3)], secrets.token_hex(32)
-        self.nodes = [self.start_node(index, rpc_ports, rpc_secret) for index in range(3)]
+        self.k2v_ports = [self.reserve_port() for _ in range(size)]
+        self.rpc_ports, self.rpc_secret = [self.reserve_port() for _ in range(size)], secrets.token_hex(32)
+        self.nodes = [self.start_node(index) for index in range(size)]
         (folder / "cors.json").write_text(json.dumps(CORS))
         self.await_success(lambda: self.command(0, "bucket", "cors", BUCKET, "--set", str(folder / "cors.json")))
-        for index in range(3):
+        for index in range(size):
             self.await_success(lambda index=index: self.command(index, "healthcheck") and self.has_cors(index))
 
     def reserve_port(self) -> int:
@@ -49,20 +50,20 @@ class Cluster:
         holder.bind(("127.0.0.1", 0))
         return holder.getsockname()[1]
 
-    def start_node(self, index: int, rpc_ports: list[int], rpc_secret: str) -> subprocess.Popen:
+    def start_node(self, index: int) -> subprocess.Popen:
         configuration = self.folder / f"{index}.toml"
         configuration.touch(0o600)
         configuration.write_text(f"""
             metadata_dir = "{self.folder}/{index}"
-            replication_factor = 3
-            rpc_secret = "{rpc_secret}"
-            rpc_bind_addr = "127.0.0.1:{rpc_ports[index]}"
-            bootstrap_peers = {json.dumps([f"127.0.0.1:{port}" for port in rpc_ports])}
+            replication_factor = {len(self.rpc_ports)}
+            rpc_secret = "{self.rpc_secret}"
+            rpc_bind_addr = "127.0.0.1:{self.rpc_ports[index]}"
+            bootstrap_peers = {json.dumps([f"127.0.0.1:{port}" for port in self.rpc_ports])}
             k2v_api.api_bind_addr = "127.0.0.1:{self.k2v_ports[index]}"
-            troupe = {{ bootstrap_expect = 3, zone = "zone{index}", capacity = "1G" }}
+            troupe = {{ bootstrap_expect = {len(self.rpc_ports)}, zone = "zone{index}", capacity = "1G" }}
         """)
-        environment = {"TROUPE_DEFAULT_BUCKET": BUCKET, "TROUPE_DEFAULT_KEY": ":".join(self.key)}
-        with open(self.folder / f"{index}.log", "wb") as log:
+        environment = {"TROUPE_DEFAULT_BUCKET": BUCKET, "TROUPE_DEFAULT_KEY": ":".join(self.key), **self.variables}
+        with open(self.folder / f"{index}.log", "ab") as log:
             node = subprocess.Popen([self.troupe, "-c", configuration, "server"], env=environment, stderr=log)
         self.cleanup.callback(node.wait)
         self.cleanup.callback(node.kill)
@@ -86,7 +87,7 @@ class Cluster:
             time.sleep(0.2)
 
     def logs(self) -> str:
-        lines = ((self.folder / f"{index}.log").read_text().splitlines()[-15:] for index in range(3))
+        lines = ((self.folder / f"{index}.log").read_text().splitlines()[-15:] for index in range(len(self.nodes)))
         return "\n\n".join("\n".join(tail) for tail in lines)
 
 

@@ -1,0 +1,56 @@
+"""Tries the `LocalCopy` of Python and that of JavaScript, in Chromium, together against real nodes.
+
+    python -m local_copy TROUPE PACKAGE NODES TRIAL...
+
+PACKAGE is the folder of the JavaScript client. A trial is SEED or SEED:STEPS for game.py, the name of a story in
+stories.py, `stories` for all, or `sample` for the gate's. A seed fixes the steps. Which request meets a fault also
+depends on the timing.
+"""
+
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from playwright.sync_api import sync_playwright
+
+from . import game, stories
+from .devices import BrowserDevice, PythonDevice, serve_page
+from .store import Store, User
+
+
+def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    with tempfile.TemporaryDirectory() as folder, sync_playwright() as playwright, ExitStack() as cleanup:
+        store = Store(troupe, Path(folder), cleanup, int(nodes))
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        page_url = serve_page(Path(package))
+
+        def run(name: str, trial, *arguments) -> None:
+            began = time.monotonic()
+            with ExitStack() as devices:
+                user = User(store, devices)
+                kinds = {
+                    "python": lambda **options: PythonDevice(user, Path(folder), options),
+                    "javascript": lambda **options: BrowserDevice(user, browser, page_url, options),
+                }
+                try:
+                    trial(user, *[kinds.get(argument, argument) for argument in arguments])
+                except BaseException:
+                    print(f"FAILED on {nodes} nodes: {name} {arguments}", *user.log, store.logs(), sep="\n")
+                    raise
+            print(f"passed on {nodes} nodes in {time.monotonic() - began:.0f} s: {name} {arguments}", flush=True)
+
+        for trial in trials:
+            if trial[0].isdigit():
+                run("game", game.play, "python", "javascript", *map(int, trial.split(":")))
+                continue
+            for name in {"stories": stories.ALL, "sample": stories.SAMPLE}.get(trial, [trial]):
+                for kinds in stories.ALL[name]:
+                    run(name, getattr(stories, name), *kinds)
+
+
+main(*sys.argv[1:])

@@ -1,0 +1,69 @@
+// An application on JavaScript's `LocalCopy`. device.py is its twin.
+
+import { LocalCopy } from './local-copy.js'
+import { Bucket, DELETE, K2VError } from './troupe-k2v.js'
+
+const [merges, changed] = [[], new Set()]
+let copy
+
+const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(' ')))].sort()
+
+function merge(base, mine, theirs) {
+  merges.push([base, mine, theirs].map((side) => side.text() ?? null))
+  if (mine.sortKey === 'unmergeable') throw new Error('this merge fails')
+  if (mine.sortKey === 'count') return mine.json(0) + theirs.json(0) - base.json(0)
+  const [old, ours, others] = [base, mine, theirs].map(wordsOf)
+  const stays = (word) => !old.includes(word) || (ours.includes(word) && others.includes(word))
+  return [...new Set([...ours, ...others])].filter(stays).sort().join(' ') || DELETE
+}
+
+const application = {
+  async open(name, bucket, partitionKey, merging) {
+    const credentials = async () => (await fetch(`/${name}`)).json()
+    copy = await LocalCopy.open(new Bucket({ ...bucket, credentials }).partition(partitionKey), { merge: merging && merge })
+    copy.addEventListener('change', ({ keys }) => keys.forEach((key) => changed.add(key)))
+  },
+
+  async edit(key, added, share) {
+    let removed
+    await copy.update(key, (item) => {
+      const words = wordsOf(item)
+      removed = words.splice(0, Math.round(words.length * share))
+      return [...words, ...added].sort().join(' ') || DELETE
+    })
+    return removed
+  },
+
+  count: () => copy.update('count', (item) => item.json(0) + 1),
+
+  async set(values) {
+    await Promise.all(Object.entries(values).map(([key, value]) => (value === null ? copy.delete(key) : copy.set(key, value))))
+  },
+
+  entries: async () => Object.fromEntries((await copy.entries()).map(([key, item]) => [key, item.texts().sort()])),
+
+  status() {
+    const refused = Object.fromEntries(copy.status.refused.map(({ sortKey, error }) => [sortKey, error.code]))
+    return { ...copy.status, refused, error: copy.status.error?.code }
+  },
+
+  observed: () => ({ merges, changed: [...changed].sort() }),
+
+  async sync(seconds) {
+    const signal = AbortSignal.timeout(seconds * 1000)
+    return copy.sync({ signal }).then(() => true, (error) => (error === signal.reason ? false : Promise.reject(error)))
+  },
+
+  erase: (discardUnsent) => copy.erase({ discardUnsent }),
+
+  stored: async () => (await indexedDB.databases()).length > 0,
+}
+
+export async function run(name, parameters) {
+  try {
+    return await application[name](...parameters)
+  } catch (error) {
+    if (error instanceof K2VError) return error.code || error.name
+    throw error
+  }
+}

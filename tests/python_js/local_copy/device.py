@@ -1,0 +1,81 @@
+"""An application on Python's `LocalCopy`. It reads calls from its input, a line of JSON each. device.js is its twin."""
+
+import json
+import logging
+import os
+import sys
+
+from troupe_k2v import DELETE, Bucket, Credentials, K2VError, LocalCopy
+
+
+def words_of(item) -> set[str]:
+    return {word for value in item.values for word in value.decode().split()}
+
+
+class Application:
+    def open(self, name, bucket, partition_key, merge, credentials):
+        self.merges, self.changed = [], set()
+        partition = Bucket(bucket["bucket"], bucket["endpoints"], Credentials(*credentials.values()))[partition_key]
+        self.copy = LocalCopy.open(partition, name, merge=merge and self.merge, on_change=self.note)
+
+    def note(self, keys):
+        self.changed |= {key for key, _ in self.copy.entries()} if keys is None else keys
+
+    def merge(self, base, mine, theirs):
+        self.merges.append([side.text() for side in (base, mine, theirs)])
+        if mine.sort_key == "unmergeable":
+            raise ValueError("this merge fails")
+        if mine.sort_key == "count":
+            return mine.json(0) + theirs.json(0) - base.json(0)
+        old, ours, others = map(words_of, (base, mine, theirs))
+        return " ".join(sorted((ours & others) | (ours | others) - old)) or DELETE
+
+    def edit(self, key, added, share):
+        """Adds words, and removes and returns this share of those that the item has."""
+
+        def change(item):
+            words = sorted(words_of(item))
+            removed.extend(words[: round(len(words) * share)])
+            return " ".join(sorted(words[len(removed) :] + added)) or DELETE
+
+        removed = []
+        self.copy.update(key, change)
+        return removed
+
+    def count(self):
+        self.copy.update("count", lambda item: item.json(0) + 1)
+
+    def set(self, values):
+        for key, value in values.items():
+            self.copy.delete(key) if value is None else self.copy.set(key, value)
+
+    def entries(self):
+        return {key: sorted(value.decode() for value in item.values) for key, item in self.copy.entries()}
+
+    def status(self):
+        status = self.copy.status
+        refused = {key: error.code for key, error in status.refused.items()}
+        return {**vars(status), "refused": refused, "error": status.error and status.error.code}
+
+    def observed(self):
+        return {"merges": self.merges, "changed": sorted(self.changed)}
+
+    def sync(self, seconds):
+        return self.copy.sync(seconds)
+
+    def erase(self, discard_unsent):
+        self.copy.erase(discard_unsent=discard_unsent)
+
+    def stored(self, name):
+        return any(file.startswith(name) for file in os.listdir())
+
+
+logging.getLogger("troupe_k2v").addFilter(lambda record: "`merge`" not in record.msg)
+application = Application()
+for line in sys.stdin:
+    name, arguments = json.loads(line)
+    try:
+        result = getattr(application, name)(*arguments)
+    except K2VError as error:
+        result = error.code or type(error).__name__
+    print(json.dumps(result), flush=True)

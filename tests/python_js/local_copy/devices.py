@@ -1,0 +1,126 @@
+"""The two kinds of devices. `device.call(NAME, …)` runs the function of that name in device.py or device.js."""
+
+import json
+import secrets
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import proxy
+from cluster import BUCKET
+from playwright.sync_api import Browser, Error
+
+from .store import WAIT_SECONDS_MAX, Link, User
+
+HERE = Path(__file__).parent
+CREDENTIALS = {}
+"""By the name of a device, the function that issues its credentials."""
+
+
+class Device:
+    """Its disk outlasts its tabs. A tab of a Python device is a process. The options are `merge` and `limits`."""
+
+    def __init__(self, user: User, options: dict) -> None:
+        self.user = user
+        self.name = f"{type(self).__name__}-{secrets.token_hex(2)}"
+        self.link = Link(user)
+        self.merge = options.get("merge", "words")
+        self.limits = options.get("limits", {})
+        self.tabs = []
+        CREDENTIALS[self.name] = lambda: user.credentials(**self.limits)
+        user.cleanup.callback(self.end)
+        self.open()
+
+    def open(self) -> None:
+        """Adds a tab."""
+        self.tabs.append(self.new_tab())
+        bucket = {"bucket": BUCKET, "endpoints": self.link.endpoints}
+        self.call("open", self.name, bucket, self.user.partition.key, self.merge, self.user.credentials(**self.limits))
+
+    def call(self, name: str, *arguments, tab: int = -1):
+        result = self.run(self.tabs[tab], name, arguments)
+        if name not in ("status", "entries", "observed"):
+            self.user.log.append(f"{self.name}[{tab}] {name} {arguments if name != 'open' else ''} {result}"[:200])
+        return result
+
+    def sync(self) -> dict[str, list[str]]:
+        assert self.call("sync", WAIT_SECONDS_MAX), f"{self.name} does not sync: {self.call('status')}"
+        return self.call("entries")
+
+    def restart(self) -> None:
+        """Kills all tabs, and opens one."""
+        self.user.log.append(f"{self.name} is killed")
+        while self.tabs:
+            self.kill(self.tabs.pop())
+        self.open()
+
+
+class PythonDevice(Device):
+    def __init__(self, user: User, folder: Path, options: dict) -> None:
+        self.folder = folder
+        super().__init__(user, options)
+
+    def new_tab(self) -> subprocess.Popen:
+        command = [sys.executable, HERE / "device.py"]
+        return subprocess.Popen(command, cwd=self.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    def run(self, tab: subprocess.Popen, name: str, arguments: tuple):
+        print(json.dumps([name, arguments]), file=tab.stdin, flush=True)
+        return json.loads(tab.stdout.readline())
+
+    def kill(self, tab: subprocess.Popen) -> None:
+        with tab:
+            tab.kill()
+
+    def end(self) -> None:
+        for tab in self.tabs:
+            self.kill(tab)
+
+
+class BrowserDevice(Device):
+    def __init__(self, user: User, browser: Browser, url: str, options: dict) -> None:
+        self.context = browser.new_context()
+        self.url = url
+        self.errors = []
+        self.kills = 0
+        super().__init__(user, options)
+
+    def new_tab(self):
+        page = self.context.new_page()
+        page.on("pageerror", lambda error: self.errors.append(error))
+        page.goto(self.url)
+        return page
+
+    def run(self, tab, name: str, arguments: tuple):
+        return tab.evaluate(
+            "async ([name, rest]) => (await import('/device.js')).run(name, rest)", [name, [*arguments]]
+        )
+
+    def kill(self, tab) -> None:
+        """Closes the page as a reload does, and every other time crashes its process."""
+        self.kills += 1
+        if self.kills % 2:
+            with suppress(Error), tab.expect_event("crash"), suppress(Error):
+                tab.goto("chrome://crash")
+        tab.close()
+
+    def end(self) -> None:
+        self.context.close()
+        assert not self.errors, self.errors
+
+
+class Page(proxy.Handler):
+    def do_GET(self) -> None:
+        name = self.path[1:]
+        if name in CREDENTIALS:
+            self.answer(200, [], json.dumps(CREDENTIALS[name]()).encode())
+        elif name.endswith(".js"):
+            folder = HERE if name == "device.js" else self.server.package
+            self.answer(200, [("content-type", "text/javascript")], (folder / name).read_bytes())
+        else:
+            self.answer(200, [("content-type", "text/html")], b"<!doctype html>")
+
+
+def serve_page(package: Path) -> str:
+    return f"http://127.0.0.1:{proxy.serve(Page, package=package).server_port}/"

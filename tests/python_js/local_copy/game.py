@@ -1,0 +1,170 @@
+"""A seeded game: four devices and a back end edit a few items, under all faults at once.
+
+A value is a set of words, and no word is added twice. One item counts edits. In the end the devices and the store
+must be equal, and hold every word that no device removed. Unless the store went back, they hold no removed word, and
+the count is exact. Odd seeds restore snapshots. Every fifth has no `merge`, so a removed word may stay in a sibling.
+"""
+
+import random
+import time
+from contextlib import suppress
+
+from troupe_k2v import K2VError
+
+from .devices import Device
+from .store import User, wait_until
+
+KEYS = "abc"
+FAULT_ODDS = 0.15
+WEIGHTS = {
+    "add": 20,
+    "remove": 8,
+    "delete": 5,
+    "count": 10,
+    "interrupt": 6,
+    "hurry": 12,
+    "go_down": 3,
+    "come_up": 12,
+    "release": 3,
+    "kill": 3,
+    "open_tab": 2,
+    "shorten_credentials": 2,
+    "insert": 3,
+    "collect": 1,
+    "restart_node": 0.5,
+}
+
+
+class Game:
+    """The methods that `WEIGHTS` names are its steps."""
+
+    def __init__(self, user: User, rng: random.Random, merges: bool) -> None:
+        self.user = user
+        self.rng = rng
+        self.merges = merges
+        self.added, self.removed, self.inserted = set(), set(), set()
+        self.counted = 0
+
+    def edit(self, device: Device, added: list[str], share: float) -> None:
+        tab = self.rng.randrange(len(device.tabs))
+        self.removed.update(device.call("edit", self.rng.choice(KEYS), added, share, tab=tab))
+        self.added.update(added)
+
+    def add(self, device: Device) -> None:
+        self.edit(device, [f"w{len(self.added):03}"], 0)
+
+    def remove(self, device: Device) -> None:
+        self.edit(device, [], 0.4)
+
+    def delete(self, device: Device) -> None:
+        self.edit(device, [], 1)
+
+    def count(self, device: Device) -> None:
+        if self.merges:
+            assert device.call("count") is None
+            self.counted += 1
+
+    def interrupt(self, device: Device) -> None:
+        """A batch or its answer gets stuck as the link goes down. The user edits on, and the device dies."""
+        device.link.trap = self.rng.choice(["lose", "late"])
+        self.count(device)
+        self.add(device)
+        device.link.set_up(True)
+        for _ in range(10):
+            if not device.link.trap or device.call("sync", 0.1):
+                break
+        self.remove(device)
+        device.restart()
+
+    def hurry(self, device: Device) -> None:
+        device.call("sync", 0.3)
+
+    def go_down(self, device: Device) -> None:
+        device.link.set_up(False)
+
+    def come_up(self, device: Device) -> None:
+        device.link.set_up(True)
+        device.call("sync", 0)
+
+    def release(self, device: Device) -> None:
+        device.link.release()
+
+    def kill(self, device: Device) -> None:
+        if len(device.tabs) == 1:
+            return device.restart()
+        device.kill(device.tabs.pop(self.rng.randrange(2)))
+
+    def open_tab(self, device: Device) -> None:
+        if len(device.tabs) == 1:
+            device.open()
+
+    def shorten_credentials(self, device: Device) -> None:
+        device.limits = {} if device.limits else {"expires_in": 2}
+        device.restart()
+
+    def insert(self, _: Device) -> None:
+        """A plain write of the back end, which leaves a sibling."""
+        word = f"w{len(self.added):03}-{self.rng.getrandbits(32)}"
+        with suppress(K2VError):
+            self.user.partition.insert(self.rng.choice(KEYS), word)
+            self.inserted.add(word)
+
+    def collect(self, _: Device) -> None:
+        self.user.await_collection()
+
+    def restart_node(self, _: Device) -> None:
+        self.user.store.restart(self.rng.randrange(len(self.user.store.nodes)))
+
+
+def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
+    rng, restores = random.Random(seed), seed % 2 == 1
+    game = Game(user, rng, merges=seed % 5 != 0)
+    devices = [kind(merge="words" if game.merges else None) for kind in (python, javascript) * 2]
+    for device in devices:
+        device.link.random.seed(rng.random())
+        device.link.odds = FAULT_ODDS
+    snapshot_at, *restores_at = sorted(rng.sample(range(steps), rng.choice([2, 3])))
+    for step in range(steps):
+        [name], device = rng.choices([*WEIGHTS], [*WEIGHTS.values()]), rng.choice(devices)
+        user.log.append(f"step {step}: {name} {device.name}")
+        getattr(game, name)(device)
+        if restores and step == snapshot_at:
+            user.store.snapshot()
+        if restores and step in restores_at:
+            user.log.append("restore")
+            user.store.restore()
+        time.sleep(rng.random() * 0.05)
+
+    items = settle(user, devices)
+    count = items.pop("count", ["0"])
+    words = {word for values in items.values() for value in values for word in value.split()}
+    lost = (game.added if restores else game.added | game.inserted) - game.removed - words
+    assert not lost, f"words were lost: {lost}"
+    if game.merges:
+        assert all(len(values) == 1 for values in items.values()), f"siblings are left: {items}"
+    if game.merges and not restores:
+        assert not words & game.removed, f"removed words are back: {words & game.removed}"
+        assert count == [str(game.counted)], f"{game.counted} edits were counted as {count}"
+    events = b"".join(device.link.events for device in devices)
+    seen = {name: events.count(name.encode()) for name in ("event: prune", '"lost"', '"new"')}
+    print(f"{len(game.added)} words, {len(game.removed)} removed, {game.counted} counted; {seen}")
+
+
+def settle(user: User, devices: list[Device]) -> dict[str, list[str]]:
+    """Ends the faults. After the late requests, one round sends everything, and the next fetches it."""
+    for device in devices:
+        device.link.odds, device.link.trap = 0, None
+        device.link.set_up(True)
+        if device.limits:
+            device.limits = {}
+            device.restart()
+        device.sync()
+    for device in devices:
+        device.link.release()
+    for device in devices:
+        device.sync()
+    copies, items = [device.sync() for device in devices], user.items()
+    assert all(copy == items for copy in copies), f"the copies differ from {items}: {copies}"
+    for device in devices:
+        wait_until("nothing is unsent", lambda device=device: device.call("status")["unsent"] == 0)
+    return items

@@ -1,0 +1,184 @@
+"""The nodes, one user's partition in them, and the link between a device and the nodes."""
+
+import http.client
+import json
+import random
+import secrets
+import shutil
+import socket
+import threading
+import time
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+import proxy
+from cluster import BUCKET, Cluster
+from troupe_k2v import Bucket, Credentials, K2VError
+
+WAIT_SECONDS_MAX = 120
+
+
+def wait_until(what: str, test) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not test():
+        assert time.monotonic() < deadline, f"never: {what}"
+        time.sleep(0.05)
+
+
+class Store(Cluster):
+    def __init__(self, troupe: str, folder: Path, cleanup: ExitStack, size: int) -> None:
+        super().__init__(troupe, folder, cleanup, size, {"TROUPE_TOMBSTONE_DELAY_SECONDS": "2"})
+        endpoints = [f"http://127.0.0.1:{port}" for port in self.k2v_ports]
+        self.bucket = cleanup.enter_context(Bucket(BUCKET, endpoints, Credentials(*self.key)))
+
+    def snapshot(self) -> None:
+        for index in range(len(self.nodes)):
+            shutil.rmtree(self.folder / f"{index}/snapshots", ignore_errors=True)
+            self.await_success(lambda index=index: self.command(index, "meta", "snapshot"))
+
+    def restore(self) -> None:
+        """Takes all nodes back to their snapshots, as docs/how-to/snapshots.md describes."""
+        for index, node in enumerate(self.nodes):
+            node.kill()
+            node.wait()
+            [snapshot] = self.folder.glob(f"{index}/snapshots/*/store")
+            shutil.rmtree(self.folder / f"{index}/store")
+            shutil.copytree(snapshot, self.folder / f"{index}/store")
+        self.nodes = [self.start_node(index) for index in range(len(self.nodes))]
+        for index in range(len(self.nodes)) if len(self.nodes) > 1 else ():
+            self.await_success(lambda index=index: self.command(index, "repair", "lost-data", "--yes") or self.serves())
+        self.await_success(self.serves)
+
+    def restart(self, index: int) -> None:
+        self.nodes[index].kill()
+        self.nodes[index].wait()
+        self.nodes[index] = self.start_node(index)
+        self.await_success(lambda: self.command(index, "healthcheck"))
+
+    def serves(self) -> bool:
+        return all(self.command(index, "healthcheck") for index in range(len(self.nodes)))
+
+
+class User:
+    """One trial's partition, as a back end sees it."""
+
+    def __init__(self, store: Store, cleanup: ExitStack) -> None:
+        self.store = store
+        self.cleanup = cleanup
+        self.prefix = f"u/{secrets.token_hex(4)}/"
+        self.partition = store.bucket[f"{self.prefix}notes"]
+        self.log: list[str] = []
+
+    def credentials(self, **limits) -> dict:
+        key = self.store.bucket.delegate(prefix=self.prefix, **{"expires_in": 3600, "write": True, **limits})
+        return {
+            "accessKeyId": key.access_key_id,
+            "secretAccessKey": key.secret_access_key,
+            "sessionToken": key.session_token,
+        }
+
+    def items(self) -> dict[str, list[str]]:
+        items = (item for item in self.partition.items() if not item.sort_key.startswith("~copy/"))
+        return {item.sort_key: sorted(value.decode() for value in item.values) for item in items}
+
+    def await_collection(self) -> None:
+        """Returns when the tombstones that exist now have been collected."""
+
+        def is_collected() -> bool:
+            with suppress(K2VError):
+                return not self.partition.get("~copy/probe").has_tombstone
+
+        self.partition.set("~copy/probe", "")
+        self.partition.delete("~copy/probe")
+        wait_until("tombstones are collected", is_collected)
+
+
+class Link:
+    """A device's faulty proxies, one before each node. To those of proxy.py it adds these faults:
+
+    late       resets the connection, and keeps the request for `release`
+    tardy      holds the answer back for half a second
+    swallow    confirms a batch that no node gets, like a store that goes back unnoticed
+    """
+
+    RANDOM_FAULTS = "late late lose lose tardy reset repeat bad-gateway unavailable far".split()
+
+    def __init__(self, user: User) -> None:
+        self.is_up = True
+        self.odds = 0.0
+        """That a request meets a random fault, and that it is overtaken by the late ones."""
+        self.random = random.Random(0)
+        self.trap = None
+        """The fault of the next write. The link then goes down, unless that is `swallow`."""
+        self.releases_at_watch = False
+        self.late: list[tuple] = []
+        self.events = b""
+        self.lock = threading.Lock()
+        nodes = [f"127.0.0.1:{port}" for port in user.store.k2v_ports]
+        self.servers = [proxy.serve(LinkProxy, node=node, link=self, **LinkProxy.state()) for node in nodes]
+        self.endpoints = [f"http://127.0.0.1:{server.server_port}" for server in self.servers]
+
+    def set_up(self, is_up: bool) -> None:
+        self.is_up = is_up
+        for server in () if is_up else self.servers:
+            while server.streams:
+                with suppress(OSError):
+                    server.streams.pop().shutdown(socket.SHUT_RDWR)
+
+    def release(self) -> None:
+        with self.lock:
+            late, self.late = self.late, []
+        for node, *request in late:
+            with suppress(OSError), closing(http.client.HTTPConnection(node)) as connection:
+                connection.request(*request)
+                connection.getresponse().read()
+
+
+class LinkProxy(proxy.FaultyProxy):
+    @staticmethod
+    def state() -> dict:
+        return {"script": proxy.Script("pass"), "lock": threading.Lock(), "writes": 0, "streams": []}
+
+    def handle(self) -> None:
+        # Nodes are killed.
+        with suppress(OSError, http.client.HTTPException):
+            super().handle()
+
+    def body(self) -> bytes:
+        self.content = super().body()
+        return self.content
+
+    def fault(self) -> str:
+        link, self.chosen = self.server.link, "pass"
+        if not link.is_up:
+            return "reset"
+        if link.trap and self.command == "POST" and ("tokens" in self.path or "transact" in self.path):
+            self.chosen, link.trap = link.trap, None
+            link.set_up(self.chosen == "swallow")
+        elif self.command != "OPTIONS" and link.random.random() < link.odds:
+            self.chosen = link.random.choice(Link.RANDOM_FAULTS)
+        if link.random.random() < link.odds or (link.releases_at_watch and "watch" in self.path):
+            link.release()
+        if self.chosen == "late" and "watch" not in self.path:
+            with link.lock:
+                link.late.append((self.server.node, self.command, self.path, self.content, dict(self.headers)))
+        return {"late": "reset", "tardy": "pass", "swallow": "pass"}.get(self.chosen, self.chosen)
+
+    def refusal(self, fault: str) -> tuple | None:
+        if self.chosen == "swallow":
+            return 200, [], json.dumps([{"ct": "none", "etag": '"0"'} for _ in json.loads(self.content)]).encode()
+        return super().refusal(fault)
+
+    def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
+        response = super().forward(node, body)
+        time.sleep(0.5 if self.chosen == "tardy" else 0)
+        return response
+
+    def stream(self, response: http.client.HTTPResponse) -> None:
+        def read() -> bytes:
+            chunk = read_chunk()
+            self.server.link.events += chunk
+            return chunk if self.server.link.is_up else b""
+
+        read_chunk, response.read1 = response.read1, read
+        super().stream(response)
