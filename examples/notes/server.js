@@ -13,6 +13,7 @@ const { K2V_ENDPOINT: endpoints, AWS_REGION: region, PORT: port = 8080 } = proce
 const folder = new URL('public/', import.meta.url)
 const files = new Map(readdirSync(folder).map((name) => [`/${name}`, new URL(name, folder)]))
 files.set('/', files.get('/index.html')).set('/troupe-k2v.js', new URL(import.meta.resolve('troupe-k2v')))
+files.set('/local-copy.js', new URL(import.meta.resolve('troupe-k2v/local-copy')))
 const types = { html: 'text/html', css: 'text/css', js: 'text/javascript' }
 
 /** A link is the id of a notebook, and after a sign-out also a password. With accounts, look up the session instead. */

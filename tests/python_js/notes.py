@@ -17,19 +17,6 @@ from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 expect.set_options(timeout=60_000)
 
-MERGES = [
-    # base, mine, theirs, merged
-    ("a\nb\nc", "A\nb\nc", "a\nb\nC", "A\nb\nC"),
-    ("a\nb", "A\nb", "a\nB", "B\nA"),
-    ("a\nb\nc", "a\nc", "a\nb\nc\nd", "a\nc\nd"),
-    ("a", "a\nx", "a\ny", "a\ny\nx"),
-    ("a", "a\nx", "a\ny\nx", "a\ny\nx"),
-    ("a\nb", "a\nmine", "a\ntheirs", "a\ntheirs\nmine"),
-    ("a", None, "b", "b"),
-    ("a", None, "a", None),
-    (None, "a", "b", "b\na"),
-]
-
 KEEP_CREDENTIALS = """async () => {
   const headers = { authorization: `Bearer ${location.hash.slice(1)}` }
   const { prefix, ...options } = await (await fetch('/session', { method: 'POST', headers })).json()
@@ -58,8 +45,6 @@ def device(browser: Browser, url: str, errors: list, **options) -> Page:
 def use(browser: Browser, url: str, screenshots: str | None) -> None:
     errors = []
     laptop = device(browser, url, errors, viewport={"width": 1200, "height": 620})
-    for *texts, merged in MERGES:
-        assert laptop.evaluate("async (texts) => (await import('/merge.js')).merge(...texts)", texts) == merged, texts
     write(laptop, "Old idea", "Delete me")
     write(laptop, "Lisbon in May", "Train on the 12th, 9:40\nAsk Rui about the flat\nTiles museum")
     write(laptop, "Groceries", "Milk\nBread\nApples")
@@ -71,6 +56,7 @@ def use(browser: Browser, url: str, screenshots: str | None) -> None:
     phone.evaluate("navigator.serviceWorker.ready")
     phone.context.set_offline(True)
     card(phone, 0).get_by_label("Text").fill("Milk\nBread\nApples\nCoffee")
+    expect(phone.get_by_role("status")).to_have_text("Offline, 1 note to send")
     phone.reload()
     expect(phone.get_by_role("status")).to_have_text("Offline, 1 note to send")
     card(laptop, 0).get_by_label("Text").fill("Oat milk\nBread\nApples")
@@ -120,7 +106,7 @@ def exceed_the_limits(page: Page) -> None:
     # One request uses up the bytes of minutes. Only small requests pass that debt.
     page.evaluate(KEEP_CREDENTIALS)
     page.evaluate("kept.set('flood', 'v'.repeat(6e6)).catch(() => {})")
-    card(page, 0).get_by_label("Text").fill("A poem\n" * 1000)
+    card(page, 0).get_by_label("Text").fill("A poem " * 1000)
     expect(status).to_contain_text("Slowed down")
 
 

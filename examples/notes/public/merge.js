@@ -1,44 +1,48 @@
 /**
- * Merges two edits of the text `base`, line by line. `null` is a note that does not exist.
+ * Merges two edits of the text `base`, line by line. `undefined` is a note that does not exist.
  *
- * Nothing that was written is lost: where both sides changed the same lines, both versions stay, and an edit wins over a
- * deletion of the note.
+ * Every line that a side added is in the result, and so is every line that both kept, wherever they moved it. So where both
+ * changed a line, both versions stay. An edit wins over a deletion of the note.
  */
 export function merge(base, mine, theirs) {
-  if (mine === theirs || theirs === base) return mine
+  if (theirs === base) return mine
   if (mine === base) return theirs
-  if (mine === null || theirs === null) return mine ?? theirs
+  if (mine === undefined || theirs === undefined) return mine ?? theirs
   const [old, a, b] = [base?.split('\n') ?? [], mine.split('\n'), theirs.split('\n')]
-  const [inA, inB] = [matches(old, a), matches(old, b)]
-  const merged = []
-  let [from, fromA, fromB] = [0, 0, 0]
-  // The lines that both sides kept divide the texts into stretches.
-  for (let line = 0; line <= old.length; line++) {
-    const [toA, toB] = line < old.length ? [inA[line], inB[line]] : [a.length, b.length]
-    if (toA === undefined || toB === undefined) continue
-    // Each old line of a stretch was removed by at least one side, so only the new ones remain.
-    const removed = old.slice(from, line)
-    const added = b.slice(fromB, toB).filter((text) => !removed.includes(text))
-    merged.push(...added, ...a.slice(fromA, toA).filter((text) => !removed.includes(text) && !added.includes(text)))
-    merged.push(...old.slice(line, line + 1))
-    ;[from, fromA, fromB] = [line + 1, toA + 1, toB + 1]
+  const [oldInA, oldInB] = [a, b].map((side) => align(old, side).filter(([, j]) => j >= 0).map(([i]) => i >= 0))
+  // A line in a place where only one side has it is either new there, or the other side has removed or moved it.
+  const lines = align(a, b).map(([i, j]) => ({ text: a[i] ?? b[j], rank: i >= 0 && j >= 0 ? 0 : oldInA[i] || oldInB[j] ? 2 : 1 }))
+  const wanted = new Map([...a, ...b].map((text) => [text, mergeCounts(...[old, a, b].map((side) => count(side, text)))]))
+  for (const line of lines.toSorted((x, y) => x.rank - y.rank)) {
+    line.stays = wanted.get(line.text) > 0
+    wanted.set(line.text, wanted.get(line.text) - 1)
   }
-  return merged.join('\n')
+  return lines.flatMap(({ text, stays }) => (stays ? [text] : [])).join('\n')
 }
 
-/** For each line of `old`, its place in `edited` if it is part of their longest common subsequence. */
-function matches(old, edited) {
-  const length = Array.from({ length: old.length + 1 }, () => new Uint32Array(edited.length + 1))
-  for (let i = old.length - 1; i >= 0; i--) {
-    for (let j = edited.length - 1; j >= 0; j--) {
-      length[i][j] = old[i] === edited[j] ? length[i + 1][j + 1] + 1 : Math.max(length[i + 1][j], length[i][j + 1])
+function count(lines, text) {
+  return lines.filter((line) => line === text).length
+}
+
+/** If both sides have added a line, or both have removed it, that counts once. */
+function mergeCounts(old, a, b) {
+  if (a > old && b > old) return Math.max(a, b)
+  return a < old && b < old ? Math.min(a, b) : a + b - old
+}
+
+/** Pairs the places of the lines in the longest common subsequence. Each other line is paired with -1. */
+function align(a, b) {
+  const length = Array.from({ length: a.length + 1 }, () => new Uint32Array(b.length + 1))
+  for (let i = a.length - 1; i >= 0; i--) {
+    for (let j = b.length - 1; j >= 0; j--) {
+      length[i][j] = a[i] === b[j] ? length[i + 1][j + 1] + 1 : Math.max(length[i + 1][j], length[i][j + 1])
     }
   }
-  const places = []
-  for (let i = 0, j = 0; i < old.length && j < edited.length; ) {
-    if (old[i] === edited[j]) places[i++] = j++
-    else if (length[i + 1][j] >= length[i][j + 1]) i++
-    else j++
+  const pairs = []
+  for (let i = 0, j = 0; i < a.length || j < b.length; ) {
+    if (a[i] === b[j]) pairs.push([i++, j++])
+    else if (j < b.length && (i === a.length || length[i][j + 1] >= length[i + 1][j])) pairs.push([-1, j++])
+    else pairs.push([i++, -1])
   }
-  return places
+  return pairs
 }

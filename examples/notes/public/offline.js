@@ -1,5 +1,5 @@
 // A service worker that keeps the page's files, so that it opens without a connection.
-const FILES = ['/', '/style.css', '/page.js', '/notebook.js', '/merge.js', '/troupe-k2v.js']
+const FILES = ['/', '/style.css', '/page.js', '/session.js', '/merge.js', '/troupe-k2v.js', '/local-copy.js']
 
 addEventListener('install', (event) => event.waitUntil(caches.open('notes').then((cache) => cache.addAll(FILES))))
 
