@@ -23,7 +23,7 @@ clients() {
 python_client() {
     local page source=$root/client/python
     if ! provide_python python_js; then
-        skip "the Python client" "pip cannot install httptools, hatchling, mypy and ruff here"
+        skip "the Python client" "pip cannot install httptools, hatchling, mypy, pycrdt and ruff here"
         return
     fi
     "$python" -m ruff check --no-cache --quiet "$source"
@@ -33,7 +33,7 @@ python_client() {
     # For pip, 0 switches the isolation off: hatchling is installed already.
     PYTHON=$python PIP_NO_BUILD_ISOLATION=0 "$root/client/package.sh" release python
     "$python" -m pip install --quiet --no-index "release/troupe_k2v-$version-py3-none-any.whl"
-    for page in README.md docs/tutorial.md docs/how-to/{clients,writes,patterns}.md client/python/README.md; do
+    for page in README.md docs/tutorial.md docs/how-to/{clients,writes,patterns,offline}.md client/python/README.md; do
         try_examples "$page" py "$python"
     done
     suites+=("$python -m unittest discover client/python/tests")
@@ -52,6 +52,7 @@ javascript_client() {
     for page in docs/how-to/clients.md client/javascript/README.md; do
         try_examples "$page" mjs node
     done
+    node --test --test-reporter=dot "$root/examples/notes/merge.test.js"
     suites+=("node --test --test-reporter=dot $tests/*.test.js")
     if provide node-keyv; then
         suites+=("node --test --test-reporter=dot $tests/adapters.js")
@@ -60,7 +61,7 @@ javascript_client() {
     fi
     if provide node-typescript; then
         tsc --strict --noEmit --allowJs --checkJs --target es2022 --module node16 "$tests/behaviours.js" \
-            node_modules/troupe-k2v/adapters/*.d.ts
+            node_modules/troupe-k2v/{local-copy,adapters/*}.d.ts
     else
         skip "the types of the JavaScript client" "apt cannot install TypeScript"
     fi
@@ -74,11 +75,29 @@ javascript_client() {
         cp -r "$root/examples/notes" notes
         (cd notes && rm -rf node_modules package-lock.json && npm install --silent --offline "$tarball")
         "$python" tests/python_js/notes.py notes
+        try_local_copies node_modules/troupe-k2v 1 sample 1:30
+        try_local_copies node_modules/troupe-k2v 3 2:30
         blocks docs/reference/k2v-api.md js >event_source.js
         suites+=("$python $tests/in_browser.py" "$python tests/python_js/event_source.py event_source.js")
     else
-        skip "the JavaScript client in a browser, and examples/notes" "Chromium or Playwright cannot be installed here"
+        skip "the JavaScript client in a browser, LocalCopy, and examples/notes" "Chromium or Playwright cannot be installed here"
     fi
+}
+
+# In the long tier: all stories of tests/python_js/local_copy, and its game from ten new seeds, on one node and on three.
+local_copies() {
+    if ! provide chromium || ! provide_python console; then
+        skip "LocalCopy under random faults" "Chromium or Playwright cannot be installed here"
+        return
+    fi
+    program
+    draw_seed TROUPE_TEST_SEED
+    try_local_copies client/javascript 1 stories $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 4)))
+    try_local_copies client/javascript 3 $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
+}
+
+try_local_copies() { # JAVASCRIPT-PACKAGE NODES TRIAL...
+    PYTHONPATH=$root/tests/python_js:$root/client/python/src "$python" -B -m local_copy "$programs/troupe" "$@"
 }
 
 # The web console, over plain HTTP and in Chromium.
