@@ -7,7 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use troupe_base::clock::wall_now;
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::whole_file;
 use troupe_control as control;
@@ -101,11 +102,10 @@ impl DataLossStatus {
     /// Lets the shards and the control plane vote again, because an operator has accepted the possible loss.
     ///
     /// # Errors
-    /// The revocation of all temporary credentials, which comes first, was not stored.
-    pub async fn accept(&self) -> Result<(), ControlError> {
+    /// The revocation of all temporary credentials up to `now`, which comes first, was not stored.
+    pub async fn accept(&self, now: WallMs) -> Result<(), ControlError> {
         if self.control.snapshot().layout.is_assigned() {
-            let up_to_ms = self.shards.time().now().latest.0;
-            self.control.change(Command::RevokeAll { key: None, up_to_ms }).await?;
+            self.control.change(Command::RevokeAll { key: None, up_to_ms: now.0 }).await?;
         }
         self.incarnation.trust().await;
         self.control.accept_lost_promises().await;
@@ -267,7 +267,7 @@ pub fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> u64 {
     if let Some(time) = saved.and_then(|(_, time)| time.parse().ok()) {
         return time;
     }
-    record_restore(metadata_dir, if had_store { wall_now().0 } else { 0 })
+    record_restore(metadata_dir, if had_store { cluster_now().0 } else { 0 })
 }
 
 /// Saves `time_ms` as the result of later calls of [`last_restore_ms`], and returns it.

@@ -49,7 +49,7 @@ pub trait RunningNode: Send + Sync + 'static {
     fn disk_reads(&self) -> DiskReadsResp;
 
     /// Lets the node take part in quorums again, regardless of the data that it lost. Returns why it was excluded.
-    fn accept_data_loss(&self) -> BoxFuture<'_, Result<Option<String>, ControlError>>;
+    fn accept_data_loss(&self, now: WallMs) -> BoxFuture<'_, Result<Option<String>, ControlError>>;
 
     /// Blocks until the snapshot is durable, and returns its path.
     fn take_snapshot(&self) -> Result<String, String>;

@@ -14,7 +14,7 @@ use troupe_admin::{
     VariableError, local,
 };
 use troupe_anti_entropy::CompareNow;
-use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::NodeId;
 use troupe_base::machine;
 use troupe_control::ControlError;
@@ -78,13 +78,13 @@ impl RunningNode for NodeParts {
         jobs::disk_reads(self.engine.shards.readers().stats())
     }
 
-    fn accept_data_loss(&self) -> BoxFuture<'_, Result<Option<String>, ControlError>> {
+    fn accept_data_loss(&self, now: WallMs) -> BoxFuture<'_, Result<Option<String>, ControlError>> {
         Box::pin(async move {
             let warning = jobs::data_loss_warning(&self.engine);
             if self.engine.data_loss.warning().is_some() {
-                self.engine.shards.change_logs().set_restored_at_ms(record_restore(&self.dir, wall_now().0));
+                self.engine.shards.change_logs().set_restored_at_ms(record_restore(&self.dir, now.0));
             }
-            self.engine.data_loss.accept().await?;
+            self.engine.data_loss.accept(now).await?;
             Ok(warning)
         })
     }

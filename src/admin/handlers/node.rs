@@ -8,7 +8,7 @@ use crate::{Admin, findings};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_gateway::http::k2v;
 use troupe_gateway::metrics::Exposition;
 
@@ -122,5 +122,5 @@ async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
 
 /// Lets the node take part in read quorums again, although it was not compared with all other replicas.
 async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
-    json(&AcceptDataLossResponse { was_waiting: admin.node.accept_data_loss().await? })
+    json(&AcceptDataLossResponse { was_waiting: admin.node.accept_data_loss(cluster_time().latest?).await? })
 }

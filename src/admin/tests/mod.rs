@@ -190,7 +190,10 @@ impl RunningNode for FixedNode {
         model::DiskReadsResp { waits: Some(5), major_faults: Some(6), bytes: None }
     }
 
-    fn accept_data_loss(&self) -> BoxFuture<'_, Result<Option<String>, troupe_control::ControlError>> {
+    fn accept_data_loss(
+        &self,
+        _: troupe_base::clock::WallMs,
+    ) -> BoxFuture<'_, Result<Option<String>, troupe_control::ControlError>> {
         let was_accepted = std::mem::replace(&mut *self.is_loss_accepted.lock().unwrap(), true);
         Box::pin(async move { Ok((!was_accepted).then(|| "this node lost data".to_owned())) })
     }

@@ -107,7 +107,7 @@ fn an_accepted_loss_of_data_revokes_all_credentials_also_without_a_majority() {
         };
         cluster.sever(0);
         assert!(!refuses(0));
-        cluster.nodes[0].engine.data_loss.accept().await.unwrap();
+        cluster.nodes[0].engine.data_loss.accept(troupe_base::clock::wall_now()).await.unwrap();
         assert!(refuses(0));
         cluster.reconnect(0);
         until(|| (0..NODES).all(refuses)).await;
