@@ -99,11 +99,12 @@ fn open(dir: &Path) -> Arc<NodeStore> {
 async fn start(store: Arc<NodeStore>, lane: &Arbiter, shards: &Arbiter) -> Shards {
     let on_broken = Box::new(|cause: &CommitError| panic!("{cause}"));
     let actor = LaneActor::start_on(&lane.handle(), Arc::clone(&store) as _, on_broken);
+    let position = || troupe_transport::Environment { id: 1, sequence: 0 };
     let stores = EngineStores {
         store,
         lane: LaneHandle::new(actor.recipient()),
-        positions: Arc::new(Vec::new),
-        incarnation: OpenedIncarnation::in_memory(Vec::new(), 1, 1),
+        positions: Arc::new(position),
+        incarnation: OpenedIncarnation::in_memory(position(), 1, 1),
     };
     let own = MemberId::new(NODE, 1, None);
     let transport = EngineTransport { peers: NoPeers::peers(), own, on_cluster: Box::new(|_, _| ()) };

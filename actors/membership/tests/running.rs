@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_test_kit::network::MemoryNetwork;
-use troupe_transport::{Services, Subsystem};
+use troupe_transport::{Environment, Services, Subsystem};
 
 const A: NodeId = NodeId([1; 32]);
 const B: NodeId = NodeId([2; 32]);
@@ -14,7 +14,7 @@ const B: NodeId = NodeId([2; 32]);
 fn start(network: &MemoryNetwork, id: NodeId, boot: u64) -> Membership {
     let own = MemberId::new(id, boot, None);
     let clock = ClusterClock::start();
-    let incarnation = OpenedIncarnation::in_memory(Vec::new(), boot, boot).handle();
+    let incarnation = OpenedIncarnation::in_memory(Environment { id: 1, sequence: 0 }, boot, boot).handle();
     let (membership, service) =
         Membership::start(network.node(id), own, About::default(), boot, clock, incarnation);
     network.start(id, boot, Services::default().with(Subsystem::Membership, Arc::new(service)));

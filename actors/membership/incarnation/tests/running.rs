@@ -127,6 +127,6 @@ async fn an_older_image_of_a_running_node_is_detected_and_recovers() {
 async fn a_damaged_file_keeps_a_node_from_starting() {
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("incarnation"), b"TRPI").unwrap();
-    let refused = OpenedIncarnation::open(home.path(), Vec::new(), 1, 1).unwrap_err();
+    let refused = OpenedIncarnation::open(home.path(), Environment { id: 1, sequence: 0 }, 1, 1).unwrap_err();
     assert!(refused.to_string().ends_with("until its data was compared with its peers'"));
 }
