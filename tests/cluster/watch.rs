@@ -117,7 +117,7 @@ fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() 
     (0..3).for_each(|at| cluster.wait_until_incarnation_is_persisted(at));
     for at in [1, 2] {
         cluster.kill(at);
-        std::fs::remove_dir_all(cluster.home(at).path().join("meta/store")).unwrap();
+        crate::faults::lose_disk(&cluster.home(at).path().join("meta"));
     }
     [1, 2].into_iter().for_each(|at| cluster.start_node(at));
     for at in [1, 2] {

@@ -1,7 +1,8 @@
 //! What a device downloads when it returns to a partition of which ten items have changed.
 
 use crate::events::Follower;
-use crate::{Client, Cluster, base64, wait_until};
+use crate::wait::TIMEOUT;
+use crate::{Client, Cluster, base64, wait_within};
 use serde_json::{Value, json};
 
 /// For the nodes. A watch fares the same after any time beyond this delay, so a few seconds stand for 60 days.
@@ -47,7 +48,8 @@ pub fn measure(cluster: &mut Cluster, items: usize) -> Downloads {
             client.delete(&user, "k", Some(&client.write(&user, "k", None, "v").token)).expect(204);
         }
     }
-    wait_until("the deletion is forgotten", || match client.get(PARTITION, &key(1)) {
+    // In a cluster that takes several comparisons.
+    wait_within(3 * TIMEOUT, "the deletion is forgotten", || match client.get(PARTITION, &key(1)) {
         answer if answer.status == 404 => Ok(()),
         answer => Err(answer.to_string()),
     });
