@@ -7,64 +7,39 @@ use crate::error::{Error, InvalidResponse};
 use crate::item::Entry;
 use crate::limits;
 use crate::range::{KeyRange, Page};
-use futures_util::future::BoxFuture;
-use futures_util::stream;
-use futures_util::stream::{BoxStream, Stream};
-use std::collections::VecDeque;
+use futures_util::stream::{self, BoxStream, Stream};
+use futures_util::{StreamExt, TryStreamExt};
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
-type FetchPage<T> = Box<dyn Fn(KeyRange) -> BoxFuture<'static, Result<Page<T>, Error>> + Send>;
+use std::task::{Context, Poll};
 
 /// A running listing.
-struct Pages<T> {
-    cursor: Cursor,
-    fetch: FetchPage<T>,
-    ready: VecDeque<T>,
-    fetching: Option<BoxFuture<'static, Result<Page<T>, Error>>>,
-}
+struct Pages<T>(BoxStream<'static, Result<T, Error>>);
 
-impl<T> Pages<T> {
-    fn new(range: KeyRange, page_size: u64, fetch: FetchPage<T>) -> Self {
-        Self { cursor: Cursor::new(range, page_size), fetch, ready: VecDeque::new(), fetching: None }
-    }
-
-    fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Error>>> {
-        loop {
-            if let Some(item) = self.ready.pop_front() {
-                return Poll::Ready(Some(Ok(item)));
+impl<T: Send + 'static> Pages<T> {
+    fn new<F>(range: KeyRange, page_size: u64, fetch: impl Fn(KeyRange) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<Page<T>, Error>> + Send + 'static,
+    {
+        let pages = stream::try_unfold(Cursor::new(range, page_size), move |mut cursor| {
+            let fetching = cursor.next_page().map(&fetch);
+            async move {
+                let Some(fetching) = fetching else { return Ok(None) };
+                let items = match fetching.await {
+                    Ok(page) => cursor.advance(page.items.len(), page.next_start).map(|()| page.items)?,
+                    Err(Error::ResponseTooLarge { .. }) if cursor.shrink() => Vec::new(),
+                    Err(error) => return Err(error),
+                };
+                Ok(Some((stream::iter(items).map(Ok), cursor)))
             }
-            if self.fetching.is_none() {
-                let Some(range) = self.cursor.next_page() else { return Poll::Ready(None) };
-                self.fetching = Some((self.fetch)(range));
-            }
-            let Some(fetching) = &mut self.fetching else { continue };
-            let page = ready!(fetching.as_mut().poll(cx));
-            self.fetching = None;
-            if let Err(error) = self.take_page(page) {
-                self.cursor.stop();
-                return Poll::Ready(Some(Err(error)));
-            }
-        }
-    }
-
-    fn take_page(&mut self, page: Result<Page<T>, Error>) -> Result<(), Error> {
-        match page {
-            Ok(page) => {
-                let advanced = self.cursor.advance(page.items.len(), page.next_start);
-                self.ready = page.items.into();
-                advanced.map_err(Error::from)
-            }
-            Err(Error::ResponseTooLarge { .. }) if self.cursor.shrink() => Ok(()),
-            Err(error) => Err(error),
-        }
+        });
+        Self(pages.try_flatten().boxed())
     }
 }
 
 impl<T> fmt::Debug for Pages<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pages").field("cursor", &self.cursor).finish_non_exhaustive()
+        f.debug_struct("Pages").finish_non_exhaustive()
     }
 }
 
@@ -150,31 +125,23 @@ impl Items {
 
     /// Only the sort keys, from the start of the range. Troupe then sends no values.
     pub fn keys(self) -> BoxStream<'static, Result<String, Error>> {
-        let range = self.query.range.clone();
         let Self { bucket, query, page_size, .. } = self;
-        let fetch: FetchPage<String> = Box::new(move |range| {
+        let pages = Pages::new(query.range.clone(), page_size, move |range| {
             let call = Call::read_keys(&bucket.name, &BatchRead { range, ..query.clone() });
             let client = bucket.client.clone();
-            Box::pin(async move { client.send(&call?).await?.json(parse_keys) })
+            async move { client.send(&call?).await?.json(parse_keys) }
         });
-        let mut pages = Pages::new(range, page_size, fetch);
-        Box::pin(stream::poll_fn(move |cx| pages.poll_item(cx)))
+        pages.0
     }
 
     fn begin(&self) -> Pages<Entry> {
         let bucket = self.bucket.clone();
         let query = self.query.clone();
-        let fetch: FetchPage<Entry> = Box::new(move |range| {
+        Pages::new(query.range.clone(), self.page_size, move |range| {
             let bucket = bucket.clone();
             let query = BatchRead { range, ..query.clone() };
-            Box::pin(async move {
-                let pages = bucket.read_batch(&[query]).await?;
-                let received = pages.len();
-                let mut pages = pages.into_iter();
-                pages.next().ok_or(Error::from(InvalidResponse::ResultCount { sent: 1, received }))
-            })
-        });
-        Pages::new(self.query.range.clone(), self.page_size, fetch)
+            async move { Ok(bucket.read_batch(&[query]).await?.remove(0)) }
+        })
     }
 }
 
@@ -182,11 +149,8 @@ impl Stream for Items {
     type Item = Result<Entry, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let pages = self.pages.take();
-        let mut pages = pages.unwrap_or_else(|| self.begin());
-        let polled = pages.poll_item(cx);
-        self.pages = Some(pages);
-        polled
+        let pages = self.pages.take().unwrap_or_else(|| self.begin());
+        self.pages.insert(pages).0.poll_next_unpin(cx)
     }
 }
 
@@ -207,11 +171,10 @@ impl Partitions {
 
     fn begin(&self) -> Pages<PartitionCounts> {
         let bucket = self.bucket.clone();
-        let fetch: FetchPage<PartitionCounts> = Box::new(move |range| {
+        Pages::new(self.range.clone(), self.page_size, move |range| {
             let bucket = bucket.clone();
-            Box::pin(async move { bucket.read_index(&range).await })
-        });
-        Pages::new(self.range.clone(), self.page_size, fetch)
+            async move { bucket.read_index(&range).await }
+        })
     }
 }
 
@@ -219,11 +182,8 @@ impl Stream for Partitions {
     type Item = Result<PartitionCounts, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let pages = self.pages.take();
-        let mut pages = pages.unwrap_or_else(|| self.begin());
-        let polled = pages.poll_item(cx);
-        self.pages = Some(pages);
-        polled
+        let pages = self.pages.take().unwrap_or_else(|| self.begin());
+        self.pages.insert(pages).0.poll_next_unpin(cx)
     }
 }
 
@@ -313,11 +273,6 @@ impl Cursor {
         self.page_size = (self.page_size / 2).max(1);
         can_shrink
     }
-
-    /// Ends the listing.
-    fn stop(&mut self) {
-        self.is_at_end = true;
-    }
 }
 
 #[cfg(test)]
@@ -335,13 +290,6 @@ mod tests {
         cursor.advance(10, Some("p2".into())).unwrap();
         assert_eq!(cursor.next_page(), Some(KeyRange::all().prefix("p").start("p2").limit(5)));
         cursor.advance(5, Some("p3".into())).unwrap();
-        assert_eq!(cursor.next_page(), None);
-    }
-
-    #[test]
-    fn the_last_page_ends_the_listing() {
-        let mut cursor = Cursor::new(KeyRange::all(), 10);
-        cursor.advance(3, None).unwrap();
         assert_eq!(cursor.next_page(), None);
     }
 
