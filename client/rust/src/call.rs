@@ -184,9 +184,7 @@ impl Call {
         for query in queries {
             partition_key(&query.partition_key)?;
         }
-        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::Read);
-        call.query = query([("search", "")]);
-        call.with_json(&queries)
+        Self::post(bucket_path(bucket)?, "search", Safety::Read).with_json(&queries)
     }
 
     /// Deletes several ranges or items, of any partitions.
@@ -194,9 +192,7 @@ impl Call {
         for query in queries {
             partition_key(&query.partition_key)?;
         }
-        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::BlindWrite);
-        call.query = query([("delete", "")]);
-        call.with_json(&queries)
+        Self::post(bucket_path(bucket)?, "delete", Safety::BlindWrite).with_json(&queries)
     }
 
     /// Reads a range with a marker, or waits until something in it changes that the marker does not
@@ -208,8 +204,7 @@ impl Call {
         seen: Option<&SeenMarker>,
         timeout: Option<Duration>,
     ) -> Result<Self, InvalidArgument> {
-        let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, Safety::Read);
-        call.query = query([("poll_range", "")]);
+        let mut call = Self::post(partition_path(bucket, pk)?, "poll_range", Safety::Read);
         call.held = Some(timeout.unwrap_or(limits::POLL_TIMEOUT_DEFAULT));
         call.with_json(&WireQuery { range, timeout: timeout.map(whole_seconds), seen_marker: seen })
     }
@@ -234,8 +229,7 @@ impl Call {
 
     /// Reads and deletes items of one partition.
     pub(crate) fn take(bucket: &str, pk: &str, take: &WireTake<'_>) -> Result<Self, InvalidArgument> {
-        let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, Safety::ConditionalWrite);
-        call.query = query([("take", "")]);
+        let mut call = Self::post(partition_path(bucket, pk)?, "take", Safety::ConditionalWrite);
         call.held = take.wait.map(Seconds::duration);
         call.with_json(take)
     }
@@ -249,9 +243,7 @@ impl Call {
             sort_key(op.sort_key())?;
         }
         let safety = if ops.iter().all(Op::is_read) { Safety::Read } else { Safety::ConditionalWrite };
-        let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, safety);
-        call.query = query([("transact", "")]);
-        call.with_json(&WireTransact { ops })
+        Self::post(partition_path(bucket, pk)?, "transact", safety).with_json(&WireTransact { ops })
     }
 
     /// Lists the sort keys of a range.
@@ -278,9 +270,7 @@ impl Call {
         if watch.prefix.as_deref() == Some("") {
             return Err(InvalidArgument::EmptyPrefix);
         }
-        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::Read);
-        call.query = query([("watch", "")]);
-        call.with_json(watch)
+        Self::post(bucket_path(bucket)?, "watch", Safety::Read).with_json(watch)
     }
 
     /// Revokes temporary credentials. A repetition at worst revokes those that were issued during the call.
@@ -288,14 +278,18 @@ impl Call {
         if prefix.is_empty() {
             return Err(InvalidArgument::EmptySetting { what: "prefix to revoke" });
         }
-        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::CoveredWrite);
-        call.query = query([("revoke", "")]);
-        call.with_json(&json!({ "prefix": prefix, "now": now_ms }))
+        Self::post(bucket_path(bucket)?, "revoke", Safety::CoveredWrite)
+            .with_json(&json!({ "prefix": prefix, "now": now_ms }))
     }
 
     /// Makes an InsertBatch answer with the token and ETag of each write.
     pub(crate) fn asking_for_tokens(self) -> Self {
         Self { query: query([("tokens", "")]), ..self }
+    }
+
+    /// A `POST` whose query names the action.
+    fn post(path: String, action: &'static str, safety: Safety) -> Self {
+        Self { query: query([(action, "")]), ..Self::new(Method::POST, path, safety) }
     }
 
     fn new(method: Method, path: String, safety: Safety) -> Self {
@@ -348,16 +342,11 @@ fn bucket_path(bucket: &str) -> Result<String, InvalidArgument> {
     if bucket.contains("://") {
         return Err(InvalidArgument::UrlAsBucket);
     }
-    let mut path = String::from("/");
-    sign::encode_segment_into(&mut path, bucket);
-    Ok(path)
+    Ok(format!("/{}", sign::encoded_segment(bucket)))
 }
 
 fn partition_path(bucket: &str, pk: &str) -> Result<String, InvalidArgument> {
-    let mut path = bucket_path(bucket)?;
-    path.push('/');
-    sign::encode_segment_into(&mut path, partition_key(pk)?);
-    Ok(path)
+    Ok(format!("{}/{}", bucket_path(bucket)?, sign::encoded_segment(partition_key(pk)?)))
 }
 
 fn partition_key(pk: &str) -> Result<&str, InvalidArgument> {
@@ -383,16 +372,8 @@ fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
 
 /// Encodes a query. The pairs must be sorted by name, so that the sent query equals the signed one.
 fn query<'a>(pairs: impl IntoIterator<Item = (&'static str, &'a str)>) -> String {
-    let mut out = String::new();
-    for (name, value) in pairs {
-        if !out.is_empty() {
-            out.push('&');
-        }
-        out.push_str(name);
-        out.push('=');
-        sign::encode_into(&mut out, value);
-    }
-    out
+    let pairs = pairs.into_iter().map(|(name, value)| format!("{name}={}", sign::encoded(value)));
+    pairs.collect::<Vec<_>>().join("&")
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ impl Signer {
         headers: &mut HeaderMap,
         now: SystemTime,
     ) -> Result<(), InvalidArgument> {
-        let date_time = Timestamp::new(now).to_string();
+        let date_time = timestamp(now);
         let payload_hash = hex::encode(Sha256::digest(request.body));
         headers.insert(X_AMZ_DATE, header_value(&date_time)?);
         headers.insert(X_AMZ_CONTENT_SHA256, header_value(&payload_hash)?);
@@ -105,13 +105,12 @@ impl Signer {
         if valid_for > limits::PRESIGNED_VALIDITY_MAX {
             return Err(InvalidArgument::PresignedValidity);
         }
-        let date_time = Timestamp::new(now).to_string();
-        let mut query = format!("X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential=");
-        encode_into(&mut query, &format!("{}/{}", self.key_id, self.scope(&date_time)));
+        let date_time = timestamp(now);
+        let credential = encoded(&format!("{}/{}", self.key_id, self.scope(&date_time)));
+        let mut query = format!("X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential={credential}");
         query.push_str(&format!("&X-Amz-Date={date_time}&X-Amz-Expires={}", whole_seconds(valid_for)));
         if let Some(token) = &self.session_token {
-            query.push_str("&X-Amz-Security-Token=");
-            encode_into(&mut query, token);
+            query.push_str(&format!("&X-Amz-Security-Token={}", encoded(token)));
         }
         query.push_str(&format!("&X-Amz-SignedHeaders=host&{}", request.query));
         let headers = HeaderMap::from_iter([(HOST, host.clone())]);
@@ -181,38 +180,24 @@ impl fmt::Debug for Signer {
 
 /// The block of canonical headers, each line ended, and the list of their names.
 fn canonical_headers(headers: &HeaderMap) -> (String, String) {
-    let mut names: Vec<&HeaderName> = headers.keys().filter(|name| must_be_signed(name)).collect();
-    names.sort_unstable_by_key(|name| name.as_str());
-    let mut block = String::new();
-    let mut list = String::new();
-    for name in names {
-        if !list.is_empty() {
-            list.push(';');
-        }
-        list.push_str(name.as_str());
-        block.push_str(name.as_str());
-        for (index, value) in headers.get_all(name).iter().enumerate() {
-            block.push(if index == 0 { ':' } else { ',' });
-            push_collapsed(&mut block, value);
-        }
-        block.push('\n');
-    }
-    (block, list)
+    let mut names: Vec<_> =
+        headers.keys().filter(|name| must_be_signed(name)).map(HeaderName::as_str).collect();
+    names.sort_unstable();
+    let line = |name: &&str| {
+        let values: Vec<_> = headers.get_all(*name).iter().map(collapsed).collect();
+        format!("{name}:{}\n", values.join(","))
+    };
+    (names.iter().map(line).collect(), names.join(";"))
 }
 
 fn must_be_signed(name: &HeaderName) -> bool {
     name == HOST || name.as_str().starts_with("x-amz-") || name.as_str().starts_with("x-garage-")
 }
 
-/// Appends a header value, trimmed and with runs of spaces collapsed.
-fn push_collapsed(out: &mut String, value: &HeaderValue) {
+/// A header value, trimmed and with runs of spaces collapsed.
+fn collapsed(value: &HeaderValue) -> String {
     let text = String::from_utf8_lossy(value.as_bytes());
-    for (index, word) in text.split([' ', '\t']).filter(|word| !word.is_empty()).enumerate() {
-        if index > 0 {
-            out.push(' ');
-        }
-        out.push_str(word);
-    }
+    text.split([' ', '\t']).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
 fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
@@ -234,26 +219,13 @@ fn header_value(text: &str) -> Result<HeaderValue, InvalidArgument> {
 }
 
 /// A moment in UTC, in SigV4's format: `20150830T123600Z`.
-struct Timestamp {
-    seconds: u64,
-}
-
-impl Timestamp {
-    fn new(now: SystemTime) -> Self {
-        Self { seconds: unix_seconds(now) }
-    }
-}
-
-impl fmt::Display for Timestamp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let days = self.seconds / 86_400;
-        let second_of_day = self.seconds % 86_400;
-        let (year, month, day) = civil_from_days(days);
-        let hour = second_of_day / 3_600;
-        let minute = second_of_day / 60 % 60;
-        let second = second_of_day % 60;
-        write!(f, "{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
-    }
+fn timestamp(now: SystemTime) -> String {
+    let seconds = unix_seconds(now);
+    let (year, month, day) = civil_from_days(seconds / 86_400);
+    let hour = seconds / 3_600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
+    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
 }
 
 /// Year, month and day of a count of days since 1970-01-01.
@@ -282,16 +254,16 @@ fn civil_from_days(days_since_1970: u64) -> (u64, u64, u64) {
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const ESCAPED_AGAIN: &AsciiSet = &ESCAPED.remove(b'/');
 
-/// Appends `text` to `out`, every byte but the unreserved ones as `%XX`.
-pub(crate) fn encode_into(out: &mut String, text: &str) {
-    out.extend(utf8_percent_encode(text, ESCAPED));
+/// `text` with every byte but the unreserved ones as `%XX`.
+pub(crate) fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// Appends one path segment. A key of one or two dots would be a *dot segment*, which proxies remove
+/// One path segment. A key of one or two dots would be a *dot segment*, which proxies remove
 /// from a path, so there the dots are encoded as well.
-pub(crate) fn encode_segment_into(out: &mut String, segment: &str) {
+pub(crate) fn encoded_segment(segment: &str) -> String {
     let escaped = if segment == "." || segment == ".." { NON_ALPHANUMERIC } else { ESCAPED };
-    out.extend(utf8_percent_encode(segment, escaped));
+    utf8_percent_encode(segment, escaped).to_string()
 }
 
 /// Encodes a path that is already encoded once more, as SigV4's canonical URI asks: `/` stays, `%` becomes
@@ -308,7 +280,7 @@ mod tests {
 
     fn check_date(seconds: u64, expected: &str) {
         let now = UNIX_EPOCH + Duration::from_secs(seconds);
-        assert_eq!(Timestamp::new(now).to_string(), expected);
+        assert_eq!(timestamp(now), expected);
     }
 
     #[test]
@@ -373,28 +345,12 @@ mod tests {
         }
     }
 
-    /// A literal RFC 3986 decoder for the tests.
     fn decode(text: &str) -> String {
-        let mut bytes = Vec::new();
-        let mut rest = text.as_bytes();
-        while let [first, tail @ ..] = rest {
-            if *first == b'%' {
-                let digits = std::str::from_utf8(&tail[..2]).unwrap();
-                bytes.push(u8::from_str_radix(digits, 16).unwrap());
-                rest = &tail[2..];
-            } else {
-                bytes.push(*first);
-                rest = tail;
-            }
-        }
-        String::from_utf8(bytes).unwrap()
+        percent_encoding::percent_decode_str(text).decode_utf8().unwrap().into_owned()
     }
 
     fn check_segment(key: &str, expected: &str) {
-        let mut out = String::new();
-        encode_segment_into(&mut out, key);
-        assert_eq!(out, expected);
-        assert_eq!(decode(&out), key);
+        assert_eq!(encoded_segment(key), expected);
     }
 
     #[test]
@@ -419,15 +375,12 @@ mod tests {
     proptest! {
         #[test]
         fn every_key_survives_a_round_trip(key in any::<String>()) {
-            let mut out = String::new();
-            encode_segment_into(&mut out, &key);
-            prop_assert_eq!(decode(&out), key);
+            prop_assert_eq!(decode(&encoded_segment(&key)), key);
         }
 
         #[test]
         fn an_encoded_key_holds_only_unreserved_bytes_and_escapes(key in any::<String>()) {
-            let mut out = String::new();
-            encode_into(&mut out, &key);
+            let out = encoded(&key);
             prop_assert!(out.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%".contains(&byte)));
         }
     }

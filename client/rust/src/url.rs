@@ -3,11 +3,10 @@
 use crate::endpoint_pool::Endpoint;
 use crate::error::InvalidArgument;
 use crate::setting::cleaned;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use crate::sign::encoded;
+use percent_encoding::percent_decode_str;
 use std::fmt;
 use std::str::FromStr;
-
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The parts of `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION&session_token=TOKEN`, or of `k2vs://…` for TLS.
 ///
@@ -33,7 +32,6 @@ impl ConnectionUrl {
     /// The URL, with its secret.
     #[must_use]
     pub fn reveal(&self) -> String {
-        let encoded = |text: &str| utf8_percent_encode(text, RESERVED).to_string();
         let scheme = if self.endpoint.starts_with("https:") { "k2vs" } else { "k2v" };
         let hosts = self.endpoint.replace("https://", "").replace("http://", "");
         let mut url = format!("{scheme}://{}:{}@{hosts}/", encoded(&self.key_id), encoded(&self.secret));
