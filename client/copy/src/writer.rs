@@ -127,27 +127,16 @@ impl Writer {
     /// Sends writes in one request. A single value is sent raw: in a batch's JSON it would be a third longer, and could
     /// exceed the server's request limit although it is within the value limit.
     async fn send(&self, writes: &[BatchInsert]) -> Result<(), Error> {
-        match writes {
-            [
-                BatchInsert {
-                    partition_key,
-                    sort_key,
-                    token,
-                    value: Value::Data(data),
-                    condition: None,
-                    expiry: None,
-                },
-            ] => self.bucket.insert_item(partition_key, sort_key, data, token.as_ref()).await,
-            [
-                BatchInsert {
-                    partition_key,
-                    sort_key,
-                    token,
-                    value: Value::Data(data),
-                    expiry: Some(Expiry::At(time)),
-                    ..
-                },
-            ] => {
+        let [BatchInsert { partition_key, sort_key, token, value: Value::Data(data), condition, expiry }] =
+            writes
+        else {
+            return self.bucket.insert_batch(writes).await;
+        };
+        match expiry {
+            None if condition.is_none() => {
+                self.bucket.insert_item(partition_key, sort_key, data, token.as_ref()).await
+            }
+            Some(Expiry::At(time)) => {
                 let partition = self.bucket.partition(partition_key);
                 let mut write = partition.insert(sort_key, data).expires_at(*time);
                 if let Some(token) = token {
@@ -155,7 +144,7 @@ impl Writer {
                 }
                 write.await.map(drop)
             }
-            writes => self.bucket.insert_batch(writes).await,
+            _ => self.bucket.insert_batch(writes).await,
         }
     }
 
