@@ -46,6 +46,11 @@ impl Span {
         }
     }
 
+    pub(crate) fn poll_range(&self) -> PollRange {
+        let Self { prefix, start, end } = self.clone();
+        PollRange { prefix, start, end, etags: false }
+    }
+
     pub(crate) fn batch_delete(&self, pk: &str) -> BatchDelete {
         BatchDelete {
             prefix: self.prefix.clone(),
@@ -56,14 +61,6 @@ impl Span {
     }
 }
 
-/// The items to list, independent of the options that selected them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Selection {
-    pub(crate) range: KeyRange,
-    pub(crate) conflicts_only: bool,
-    pub(crate) tombstones: bool,
-}
-
 /// A range of keys, or `--all`.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Keys {
@@ -72,13 +69,6 @@ pub(crate) struct Keys {
     /// Every key
     #[arg(short, long, conflicts_with_all = ["prefix", "start", "end"], help_heading = "Filter")]
     pub(crate) all: bool,
-}
-
-impl Keys {
-    pub(crate) fn poll_range(&self) -> PollRange {
-        let Span { prefix, start, end } = self.span.clone();
-        PollRange { prefix, start, end, etags: false }
-    }
 }
 
 /// A page of a range of keys.
@@ -119,14 +109,6 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    pub(crate) fn selection(&self) -> Selection {
-        Selection {
-            range: self.page.key_range(),
-            conflicts_only: self.conflicts_only,
-            tombstones: self.tombstones,
-        }
-    }
-
     pub(crate) fn batch_read(&self, pk: &str) -> BatchRead {
         BatchRead {
             conflicts_only: self.conflicts_only,

@@ -37,7 +37,7 @@ impl Session {
     /// The bucket that the command works on.
     pub(crate) fn bucket(&self) -> Result<Bucket, Failure> {
         let connection = self.connection()?;
-        let name = connection.bucket_name()?.to_owned();
+        let name = connection.bucket_name()?;
         Ok(connection.client()?.bucket(name))
     }
 
@@ -45,7 +45,7 @@ impl Session {
     /// before they write, where a retry is harmless.
     pub(crate) fn persistent_bucket(&self) -> Result<Bucket, Failure> {
         let connection = self.connection()?;
-        let name = connection.bucket_name()?.to_owned();
+        let name = connection.bucket_name()?;
         Ok(connection.persistent_client()?.bucket(name))
     }
 

@@ -4,7 +4,7 @@ use crate::failure::{Failure, Sentence};
 use crate::output::{stderr_width, text, wrap};
 use futures_util::TryStreamExt;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
-use k2v_client::{Bucket, Error};
+use k2v_client::{Bucket, Error, KeyRange};
 use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -59,31 +59,23 @@ impl Terminal {
         }
         self.error(&failure.to_string());
         if let Some(hint) = failure.hint() {
-            self.hint(&hint);
+            self.print_labelled("hint", text::KEY, &hint);
         }
     }
 
     /// Prints an error that does not end the command.
     pub(crate) fn error(self, text: &str) {
-        if self.is_json {
-            return;
+        if !self.is_json {
+            self.print_labelled("error", text::BAD, text);
         }
-        let head =
-            if self.has_colours { format!("{}error{:#}", text::BAD, text::BAD) } else { "error".to_owned() };
-        self.print_labelled(&head, "error", text);
-    }
-
-    fn hint(self, text: &str) {
-        let head =
-            if self.has_colours { format!("{}hint{:#}", text::KEY, text::KEY) } else { "hint".to_owned() };
-        self.print_labelled(&head, "hint", text);
     }
 
     /// Prints a text after its label, wrapped to the terminal's width.
-    fn print_labelled(self, head: &str, label: &str, text: &str) {
+    fn print_labelled(self, label: &str, style: anstyle::Style, text: &str) {
+        let head = if self.has_colours { format!("{style}{label}{style:#}") } else { label.to_owned() };
         let width = io::stderr().is_terminal().then(stderr_width);
         let text = wrap(&format!("{label}: {text}"), width).join("\n");
-        self.print_line(&text.replacen(label, head, 1));
+        self.print_line(&text.replacen(label, &head, 1));
     }
 
     /// A closed standard error is not an error.
@@ -100,28 +92,18 @@ impl Terminal {
         }
     }
 
-    /// A progress bar for a known number of things; hidden without a terminal.
-    pub(crate) fn bar(self, total: u64, noun: &'static str) -> ProgressBar {
-        let template = format!("{{wide_bar}} {{human_pos}}/{{human_len}} {noun}, {{rate}}, {{eta}} left");
-        styled(self.progress(Some(total)), &template)
+    /// A progress bar of bytes, or a counter if their total is not known.
+    pub(crate) fn byte_bar(self, total: Option<u64>) -> ProgressBar {
+        let template = match total {
+            Some(_) => "{wide_bar} {binary_bytes}/{binary_total_bytes}, {binary_bytes_per_sec}, {eta} left",
+            None => "{spinner} {binary_bytes}, {binary_bytes_per_sec}, {elapsed} so far",
+        };
+        self.progress(total, template)
     }
 
-    /// A progress bar for a known number of bytes.
-    pub(crate) fn byte_bar(self, total: u64) -> ProgressBar {
-        let template =
-            "{wide_bar} {binary_bytes}/{binary_total_bytes}, {binary_bytes_per_sec}, {eta} left".to_owned();
-        styled(self.progress(Some(total)), &template)
-    }
-
-    /// A counter for work whose length is not known.
-    pub(crate) fn counter(self, noun: &'static str) -> ProgressBar {
-        let template = format!("{{spinner}} {{human_pos}} {noun}, {{rate}}, {{elapsed}} so far");
-        styled(self.progress(None), &template)
-    }
-
-    /// A counter of bytes.
-    pub(crate) fn byte_counter(self) -> ProgressBar {
-        styled(self.progress(None), "{spinner} {binary_bytes}, {binary_bytes_per_sec}, {elapsed} so far")
+    /// A counter of items whose total is not known.
+    pub(crate) fn counter(self) -> ProgressBar {
+        self.progress(None, "{spinner} {human_pos} items, {rate}, {elapsed} so far")
     }
 
     /// Whether a progress bar would be visible, so that it is worth computing its total.
@@ -129,24 +111,20 @@ impl Terminal {
         !self.is_quiet && io::stderr().is_terminal()
     }
 
-    fn progress(self, total: Option<u64>) -> ProgressBar {
+    fn progress(self, total: Option<u64>, template: &str) -> ProgressBar {
         if !self.shows_progress() {
             return ProgressBar::hidden();
         }
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr());
         bar.enable_steady_tick(Duration::from_millis(250));
+        if let Ok(style) = ProgressStyle::with_template(template) {
+            // The library's own `per_sec` has four decimals.
+            bar.set_style(style.with_key("rate", |state: &ProgressState, out: &mut dyn fmt::Write| {
+                let _ = write!(out, "{}/s", HumanCount(state.per_sec() as u64));
+            }));
+        }
         bar
     }
-}
-
-fn styled(bar: ProgressBar, template: &str) -> ProgressBar {
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        // The library's own `per_sec` has four decimals.
-        bar.set_style(style.with_key("rate", |state: &ProgressState, out: &mut dyn fmt::Write| {
-            let _ = write!(out, "{}/s", HumanCount(state.per_sec() as u64));
-        }));
-    }
-    bar
 }
 
 /// Asks a question and waits for a line.
@@ -167,12 +145,10 @@ pub(crate) async fn bar(
     if !terminal.shows_progress() {
         return Ok(ProgressBar::hidden());
     }
-    let mut partitions = bucket.partitions();
-    if let Some(prefix) = prefix {
-        partitions = partitions.prefix(prefix);
-    }
+    let partitions =
+        bucket.partitions().range(KeyRange { prefix: prefix.map(str::to_owned), ..KeyRange::all() });
     let items = partitions.try_fold(0_u64, async |sum, partition| Ok(sum.saturating_add(partition.entries)));
-    Ok(terminal.bar(items.await?, "items"))
+    Ok(terminal.progress(Some(items.await?), "{wide_bar} {human_pos}/{human_len} items, {rate}, {eta} left"))
 }
 
 /// The largest value that is read into memory. It exceeds any server's limit, so that the server can report its own.

@@ -158,8 +158,8 @@ pub(crate) fn resolve(
     if meant_bucket.is_some() && meant_bucket != env(names.bucket) {
         return Err(contradiction(names, names.bucket, "buckets"));
     }
-    let named_secret = named.secret().map_err(|error| Failure::Settings(error.to_string()))?;
-    let default_secret = default.secret().map_err(|error| Failure::Settings(error.to_string()))?;
+    let named_secret = named.secret()?;
+    let default_secret = default.secret()?;
     let timeout = options.request_timeout.or(named.request_timeout).or(default.request_timeout);
     let missing = |what, option, variable| {
         Failure::Settings(format!(
@@ -215,7 +215,6 @@ fn profiles(
     env: &dyn Fn(&str) -> Option<String>,
     remark: &mut dyn FnMut(String),
 ) -> Result<(Profile, Profile), Failure> {
-    let usage = |error: profile::ProfileError| Failure::Settings(error.to_string());
     let name = options.profile.clone().or_else(|| env(names.profile));
     refuse_secret(name.as_deref().unwrap_or_default(), names)?;
     let Some(path) = profile::path(env) else {
@@ -226,14 +225,14 @@ fn profiles(
             None => Ok(Default::default()),
         };
     };
-    let file = profile::load(&path).map_err(usage)?;
+    let file = profile::load(&path)?;
     if file.profile.values().any(|profile| profile.secret.is_some()) && profile::is_readable_by_others(&path)
     {
         remark(format!("others can read the secrets in {0}: run `chmod 600 {0}`", path.display()));
     }
     match (name, &file.default) {
-        (Some(name), _) => Ok((file.get(&name, &path).map_err(usage)?, Profile::default())),
-        (None, Some(default)) => Ok((Profile::default(), file.get(default, &path).map_err(usage)?)),
+        (Some(name), _) => Ok((file.get(&name, &path)?, Profile::default())),
+        (None, Some(default)) => Ok((Profile::default(), file.get(default, &path)?)),
         (None, None) => Ok(Default::default()),
     }
 }
@@ -262,11 +261,6 @@ impl Connection {
             deadline: limits::DEADLINE_MAX,
             ..RetryPolicy::default()
         })
-    }
-
-    /// A client that reports every failure at once.
-    pub(crate) fn no_retry_client(&self) -> Result<K2vClient, Failure> {
-        self.client_with(RetryPolicy::none())
     }
 
     /// The bucket, or an error that says how to name one.

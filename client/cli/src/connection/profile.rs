@@ -17,7 +17,6 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::{fmt, fs};
 use toml_edit::{DocumentMut, Item, Table, value};
 
@@ -46,26 +45,6 @@ pub(crate) struct Profile {
     pub(crate) request_timeout: Option<u64>,
 }
 
-/// Why profiles cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ProfileError {
-    #[error("cannot read {}: {source}", path.display())]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("{} line {line}: {message}", path.display())]
-    Syntax { path: PathBuf, line: usize, message: String },
-    #[error(
-        "there is no profile {name:?} in {}: it has {known}",
-        path.display()
-    )]
-    Unknown { name: String, path: PathBuf, known: String },
-    #[error("the profile {name:?} gives both `secret` and `secret_file`: keep one")]
-    TwoSecrets { name: String },
-}
-
 /// Where the profiles are: `$XDG_CONFIG_HOME/k2v/config.toml`, by default under `~/.config`.
 pub(crate) fn path(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let config = match env("XDG_CONFIG_HOME").filter(|path| Path::new(path).is_absolute()) {
@@ -76,32 +55,45 @@ pub(crate) fn path(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
 }
 
 /// Reads the file. A missing file counts as empty.
-pub(crate) fn load(path: &Path) -> Result<ProfileFile, ProfileError> {
+pub(crate) fn load(path: &Path) -> Result<ProfileFile, Failure> {
+    parse(path, &text_or_empty(path)?)
+}
+
+fn text_or_empty(path: &Path) -> Result<String, Failure> {
     match read_text(path) {
-        Ok(text) => parse(path, &text),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ProfileFile::default()),
-        Err(source) => Err(ProfileError::Read { path: path.to_owned(), source }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|error| unreadable(path, &error)),
     }
 }
 
-fn parse(path: &Path, text: &str) -> Result<ProfileFile, ProfileError> {
+fn unreadable(path: &Path, error: &io::Error) -> Failure {
+    Failure::Settings(format!("cannot read {}: {error}", path.display()))
+}
+
+/// A parser's own display quotes the line, and the line may hold a secret.
+fn malformed(path: &Path, line: usize, message: &str) -> Failure {
+    Failure::Settings(format!("{} line {line}: {message}", path.display()))
+}
+
+fn parse(path: &Path, text: &str) -> Result<ProfileFile, Failure> {
     toml::from_str(text).map_err(|error| {
-        // The error's own display quotes the line, and the line may hold a secret.
         let offset = error.span().map_or(0, |span| span.start);
         let line = text.get(..offset).map_or(1, |before| before.matches('\n').count() + 1);
-        ProfileError::Syntax { path: path.to_owned(), line, message: error.message().to_owned() }
+        malformed(path, line, error.message())
     })
 }
 
 impl ProfileFile {
-    pub(crate) fn get(&self, name: &str, path: &Path) -> Result<Profile, ProfileError> {
+    pub(crate) fn get(&self, name: &str, path: &Path) -> Result<Profile, Failure> {
         let Some(profile) = self.profile.get(name) else {
             let names: Vec<_> = self.profile.keys().map(String::as_str).collect();
             let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-            return Err(ProfileError::Unknown { name: name.to_owned(), path: path.to_owned(), known });
+            let message = format!("there is no profile {name:?} in {}: it has {known}", path.display());
+            return Err(Failure::Settings(message));
         };
         if profile.secret.is_some() && profile.secret_file.is_some() {
-            return Err(ProfileError::TwoSecrets { name: name.to_owned() });
+            let message = format!("the profile {name:?} gives both `secret` and `secret_file`: keep one");
+            return Err(Failure::Settings(message));
         }
         Ok(profile.clone())
     }
@@ -109,9 +101,9 @@ impl ProfileFile {
 
 impl Profile {
     /// The secret, from the profile itself or from the file it names.
-    pub(crate) fn secret(&self) -> Result<Option<Secret>, ProfileError> {
+    pub(crate) fn secret(&self) -> Result<Option<Secret>, Failure> {
         let Some(path) = &self.secret_file else { return Ok(self.secret.clone()) };
-        let text = read_text(path).map_err(|source| ProfileError::Read { path: path.clone(), source })?;
+        let text = read_text(path).map_err(|error| unreadable(path, &error))?;
         Ok(Some(Secret::from(text)))
     }
 }
@@ -129,45 +121,13 @@ pub(crate) fn is_readable_by_others(_path: &Path) -> bool {
     false
 }
 
-/// Why the file of profiles was not changed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum EditError {
-    #[error(transparent)]
-    Profile(#[from] ProfileError),
-    #[error("there is a profile {name:?} already: use --replace to overwrite it")]
-    Exists { name: String },
-    #[error("{} cannot be changed: `profile` is not a table", path.display())]
-    NoTable { path: PathBuf },
-    #[error("cannot write {}: {source}", path.display())]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-}
-
-impl From<EditError> for Failure {
-    fn from(error: EditError) -> Self {
-        match error {
-            EditError::Exists { .. } => Self::usage(error.to_string()),
-            EditError::Profile(_) | EditError::NoTable { .. } => Self::Settings(error.to_string()),
-            EditError::Write { path, source } => {
-                Self::Io { doing: format!("write {}", path.display()), source }
-            }
-        }
-    }
-}
-
 /// Adds a profile. The first one becomes the default. Returns whether it is the default now.
-pub(crate) fn add(
-    path: &Path,
-    name: &str,
-    profile: &Profile,
-    is_replacement: bool,
-) -> Result<bool, EditError> {
+pub(crate) fn add(path: &Path, name: &str, profile: &Profile, is_replacement: bool) -> Result<bool, Failure> {
     let known = load(path)?;
     if known.profile.contains_key(name) && !is_replacement {
-        return Err(EditError::Exists { name: name.to_owned() });
+        return Err(Failure::usage(format!(
+            "there is a profile {name:?} already: use --replace to overwrite it"
+        )));
     }
     let becomes_default = known.profile.is_empty() && known.default.is_none();
     let mut document = document(path)?;
@@ -178,7 +138,10 @@ pub(crate) fn add(
         Item::Table(table)
     });
     let Some(profiles) = profiles.as_table_like_mut() else {
-        return Err(EditError::NoTable { path: path.to_owned() });
+        return Err(Failure::Settings(format!(
+            "{} cannot be changed: `profile` is not a table",
+            path.display()
+        )));
     };
     profiles.insert(name, Item::Table(table_of(profile)));
     if becomes_default {
@@ -189,24 +152,15 @@ pub(crate) fn add(
 }
 
 /// Makes a profile the default one.
-pub(crate) fn set_default(path: &Path, name: &str) -> Result<(), EditError> {
+pub(crate) fn set_default(path: &Path, name: &str) -> Result<(), Failure> {
     load(path)?.get(name, path)?;
     let mut document = document(path)?;
     document["default"] = value(name);
     write(path, &document)
 }
 
-fn document(path: &Path) -> Result<DocumentMut, EditError> {
-    let text = match read_text(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        Err(source) => return Err(ProfileError::Read { path: path.to_owned(), source }.into()),
-    };
-    text.parse().map_err(|error: toml_edit::TomlError| {
-        // As in `profile`: the error's own display quotes the line, and the line may hold a secret.
-        let message = error.message().to_owned();
-        ProfileError::Syntax { path: path.to_owned(), line: 1, message }.into()
-    })
+fn document(path: &Path) -> Result<DocumentMut, Failure> {
+    text_or_empty(path)?.parse().map_err(|error: toml_edit::TomlError| malformed(path, 1, error.message()))
 }
 
 fn table_of(profile: &Profile) -> Table {
@@ -233,8 +187,8 @@ fn table_of(profile: &Profile) -> Table {
 }
 
 /// Replaces the file as a whole, readable by its owner only.
-fn write(path: &Path, document: &DocumentMut) -> Result<(), EditError> {
-    let failed = |source| EditError::Write { path: path.to_owned(), source };
+fn write(path: &Path, document: &DocumentMut) -> Result<(), Failure> {
+    let failed = |source| Failure::Io { doing: format!("write {}", path.display()), source };
     // A link to a file elsewhere stays a link.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let directory = target.parent().unwrap_or(Path::new("."));
@@ -262,14 +216,6 @@ impl Secret {
 impl From<String> for Secret {
     fn from(text: String) -> Self {
         Self(text)
-    }
-}
-
-impl FromStr for Secret {
-    type Err = std::convert::Infallible;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Self(text.to_owned()))
     }
 }
 
@@ -311,7 +257,7 @@ mod tests {
     fn a_profile_with_two_secrets_is_refused() {
         let text = "[profile.a]\nsecret = \"hush\"\nsecret_file = \"f\"\n";
         let file = parse(Path::new(FILE), text).unwrap();
-        assert!(matches!(file.get("a", Path::new(FILE)), Err(ProfileError::TwoSecrets { .. })));
+        assert!(file.get("a", Path::new(FILE)).unwrap_err().to_string().contains("gives both"));
     }
 
     fn profile(endpoint: &str) -> Profile {
@@ -347,7 +293,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("config.toml");
         add(&path, "home", &profile("http://one"), false).unwrap();
-        assert!(matches!(add(&path, "home", &profile("http://two"), false), Err(EditError::Exists { .. })));
+        assert!(matches!(add(&path, "home", &profile("http://two"), false), Err(Failure::Usage(_))));
         assert!(add(&path, "home", &profile("http://two"), true).unwrap());
         assert_eq!(load(&path).unwrap().profile["home"].endpoint.as_deref(), Some("http://two"));
         assert!(set_default(&path, "nobody").is_err());

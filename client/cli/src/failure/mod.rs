@@ -162,16 +162,7 @@ impl Failure {
         match self {
             Self::K2v { error, .. } => Some(error),
             Self::Advised(failure, _) => failure.library_error(),
-            Self::Usage(_)
-            | Self::Settings(_)
-            | Self::NotFound(_)
-            | Self::Conflict { .. }
-            | Self::Io { .. }
-            | Self::OutputClosed
-            | Self::Other(_)
-            | Self::Refused(_)
-            | Self::Command(_)
-            | Self::Explained(_) => None,
+            _ => None,
         }
     }
 }

@@ -116,36 +116,24 @@ impl Copy {
                 return Err(Failure::Settings(format!("{name} is empty: give it a value, or unset it")));
             }
         }
-        let or_source = |value: &Option<String>, name: &str, source: &Setting<String>| {
-            value.clone().or_else(|| connection::environment(name)).or_else(|| Some(source.value.clone()))
-        };
         let has_profile = self.to_profile.is_some()
             || [NAMES.profile, NAMES.url].into_iter().any(|name| connection::environment(name).is_some());
         let shares_secret =
             !has_profile && self.to_secret.is_none() && connection::environment(NAMES.secret).is_none();
-        let own = |value: &Option<String>| value.clone();
         // With a target profile or URL, only the bucket name falls back to the source, further below.
-        let options = if has_profile {
-            ConnectionOptions {
-                profile: own(&self.to_profile),
-                endpoint: own(&self.to_endpoint),
-                region: own(&self.to_region),
-                key_id: own(&self.to_key_id),
-                secret: self.to_secret.clone(),
-                bucket: own(&self.to_bucket),
-                ..ConnectionOptions::default()
-            }
-        } else {
-            ConnectionOptions {
-                profile: None,
-                endpoint: or_source(&self.to_endpoint, NAMES.endpoint, &source.endpoint),
-                region: or_source(&self.to_region, NAMES.region, &source.region),
-                key_id: or_source(&self.to_key_id, NAMES.key_id, &source.key_id),
-                secret: self.to_secret.clone().or_else(|| shares_secret.then(|| source.secret.value.clone())),
-                bucket: own(&self.to_bucket),
-                ca_file: source.ca_file.clone(),
-                request_timeout: None,
-            }
+        let or_source = |value: &Option<String>, name: &str, source: &Setting<String>| {
+            let fallback = || connection::environment(name).unwrap_or_else(|| source.value.clone());
+            value.clone().or_else(|| (!has_profile).then(fallback))
+        };
+        let options = ConnectionOptions {
+            profile: self.to_profile.clone(),
+            endpoint: or_source(&self.to_endpoint, NAMES.endpoint, &source.endpoint),
+            region: or_source(&self.to_region, NAMES.region, &source.region),
+            key_id: or_source(&self.to_key_id, NAMES.key_id, &source.key_id),
+            secret: self.to_secret.clone().or_else(|| shares_secret.then(|| source.secret.value.clone())),
+            bucket: self.to_bucket.clone(),
+            ca_file: source.ca_file.clone().filter(|_| !has_profile),
+            request_timeout: None,
         };
         let terminal = session.terminal;
         let mut target = connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {

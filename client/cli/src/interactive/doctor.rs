@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Args;
 use futures_util::TryStreamExt;
 use http::header::DATE;
-use k2v_client::{Bucket, Call, Error, KeyRange};
+use k2v_client::{Bucket, Call, Error, KeyRange, RetryPolicy};
 use serde::Serialize;
 use std::time::{Duration, SystemTime};
 
@@ -129,7 +129,7 @@ impl Doctor {
         // The remaining checks concern the key and the bucket, so any responsive node will do.
         let mut connection = connection;
         connection.endpoint.value = answering.join(",");
-        let client = connection.no_retry_client().map_err(|failure| ("endpoint", failure))?;
+        let client = connection.client_with(RetryPolicy::none()).map_err(|failure| ("endpoint", failure))?;
         let bucket = client.bucket(name);
         findings.push(check_reading(&bucket).await?);
         if self.read_only {
@@ -162,7 +162,7 @@ fn describe(connection: &Connection, bucket: &str) -> String {
 
 /// Checks that the endpoint responds, and returns its time.
 async fn reach(connection: &Connection, bucket: &str) -> Result<(Finding, Option<Finding>), Failure> {
-    let client = connection.no_retry_client()?;
+    let client = connection.client_with(RetryPolicy::none())?;
     let call = Call::read_index(bucket, &KeyRange::all().limit(1)).map_err(Error::from)?;
     let request = client.signed_request(&call)?;
     let started = SystemTime::now();

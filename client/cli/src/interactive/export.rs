@@ -2,7 +2,7 @@
 
 use super::export_file::{ExportFile, ExportSource};
 use crate::failure::Failure;
-use crate::output::{Line, Out, count, key};
+use crate::output::{Line, count, key};
 use crate::session::Session;
 use crate::terminal::{self, Terminal};
 use clap::Args;
@@ -38,19 +38,7 @@ pub(crate) struct Export {
 }
 
 /// Where the lines go.
-enum Sink<'a> {
-    Out(&'a mut Out),
-    File(&'a mut ExportFile),
-}
-
-impl Sink<'_> {
-    fn line(&mut self, line: &Line) -> Result<(), Failure> {
-        match self {
-            Self::Out(out) => out.json_line(line),
-            Self::File(file) => file.line(line),
-        }
-    }
-}
+type Sink<'a> = dyn FnMut(&Line) -> Result<(), Failure> + 'a;
 
 impl Export {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
@@ -64,7 +52,7 @@ impl Export {
             false => self.bar(session, &bucket).await?,
         };
         let exported =
-            self.export(session.terminal, &bucket, &mut Sink::Out(&mut session.out), None, &bar).await;
+            self.export(session.terminal, &bucket, &mut |line| session.out.json_line(line), None, &bar).await;
         bar.finish_and_clear();
         exported.map(|_| ())
     }
@@ -84,7 +72,7 @@ impl Export {
         let bar = self.bar(session, bucket).await?;
         bar.inc(file.lines_before);
         let last = file.last.take();
-        let exported = self.export(session.terminal, bucket, &mut Sink::File(&mut file), last, &bar).await;
+        let exported = self.export(session.terminal, bucket, &mut |line| file.line(line), last, &bar).await;
         bar.finish_and_clear();
         // Save the lines before an error too, so that the next attempt resumes after them.
         file.save()?;
@@ -110,7 +98,7 @@ impl Export {
         if self.pk.is_empty() {
             return Ok(terminal::bar(session.terminal, bucket, self.prefix.as_deref()).await?);
         }
-        Ok(session.terminal.counter("items"))
+        Ok(session.terminal.counter())
     }
 
     /// The requested partitions, sorted and without duplicates.
@@ -174,7 +162,7 @@ impl Export {
         let mut exported = 0;
         while let Some(entry) = items.try_next().await? {
             // Tokens are omitted: they are useless elsewhere, and without them equal buckets give equal exports.
-            sink.line(&Line { ct: None, ..Line::new(pk, entry) })?;
+            sink(&Line { ct: None, ..Line::new(pk, entry) })?;
             exported += 1;
             bar.inc(1);
         }

@@ -71,13 +71,13 @@ impl ExportFile {
         } else {
             new_run(&mut run_file, subject).map_err(doing(&run_path))?
         };
-        let kept = complete_lines(&partial).map_err(doing(&partial))?;
-        let open = || -> io::Result<File> {
-            let file = OpenOptions::new().create(true).append(true).open(&partial)?;
+        let open = || -> io::Result<_> {
+            let file = OpenOptions::new().create(true).read(true).append(true).open(&partial)?;
+            let kept = complete_lines(&mut BufReader::new(&file))?;
             file.set_len(kept.bytes)?;
-            Ok(file)
+            Ok((BufWriter::new(file), kept))
         };
-        let lines = BufWriter::new(open().map_err(doing(&partial))?);
+        let (lines, kept) = open().map_err(doing(&partial))?;
         Ok(Self {
             path: path.to_owned(),
             partial,
@@ -217,13 +217,7 @@ struct IntactPart {
 }
 
 /// Reads up to the first truncated line: one that does not end in a line feed or is not an item.
-fn complete_lines(path: &Path) -> io::Result<IntactPart> {
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(IntactPart::default()),
-        Err(error) => return Err(error),
-    };
-    let mut reader = BufReader::new(file);
+fn complete_lines(reader: &mut dyn BufRead) -> io::Result<IntactPart> {
     let mut text = Vec::new();
     let mut whole = IntactPart::default();
     loop {
@@ -243,12 +237,9 @@ mod tests {
 
     #[test]
     fn a_truncated_export_resumes_after_its_last_complete_line() {
-        let path = std::env::temp_dir().join(format!("k2v-cli-test-{:032x}", rand::random::<u128>()));
-        assert_eq!(complete_lines(&path).unwrap(), IntactPart::default());
+        assert_eq!(complete_lines(&mut io::empty()).unwrap(), IntactPart::default());
         let whole = "{\"pk\":\"p\",\"sk\":\"a\",\"v\":[null]}\n";
-        fs::write(&path, format!("{whole}{{\"pk\":\"p\",\"sk\":")).unwrap();
-        let found = complete_lines(&path).unwrap();
-        fs::remove_file(&path).unwrap();
+        let found = complete_lines(&mut format!("{whole}{{\"pk\":\"p\",\"sk\":").as_bytes()).unwrap();
         assert_eq!((found.bytes, found.lines), (whole.len() as u64, 1));
         assert_eq!(found.last.unwrap().sk, "a");
     }

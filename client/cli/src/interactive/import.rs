@@ -77,10 +77,7 @@ impl Import {
         let on_refusal = if self.skip_errors { OnRefusal::Continue } else { OnRefusal::Stop };
         let mut run = Run {
             import: &self,
-            bar: match length {
-                Some(length) => session.terminal.byte_bar(length),
-                None => session.terminal.byte_counter(),
-            },
+            bar: session.terminal.byte_bar(length),
             session,
             writer: Writer::new(bucket.clone(), on_refusal),
             bucket,
@@ -139,12 +136,11 @@ impl Run<'_> {
 
     /// Compares the group with the stored items, and writes those that differ.
     async fn apply(&mut self) -> Result<(), Failure> {
-        let items = std::mem::take(&mut self.group).into_items();
+        let items = std::mem::take(&mut self.group).items;
         let queries: Vec<_> =
             items.iter().map(|item| BatchRead::item(&item.line.pk, &item.line.sk).tombstones()).collect();
         let pages = read_all(&self.bucket, &queries).await?;
-        for (item, page) in items.into_iter().zip(pages) {
-            let Numbered { number, line } = item;
+        for (Numbered { number, line }, page) in items.into_iter().zip(pages) {
             let page = match page {
                 Ok(page) => page,
                 Err(error) => {
@@ -318,10 +314,6 @@ impl Group {
 
     fn is_full(&self) -> bool {
         self.items.len() >= ITEMS_MAX || self.bytes >= BYTES_MAX
-    }
-
-    fn into_items(self) -> Vec<Numbered> {
-        self.items
     }
 }
 

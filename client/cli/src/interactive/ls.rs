@@ -1,12 +1,12 @@
 //! `ls`: the partitions of a bucket, or the items of a partition.
 
 use crate::failure::Failure;
-use crate::filter::{Selection, Span};
-use crate::output::{Cell, Column, Format, Line, Listing, Row, bytes, key, text};
+use crate::filter::Span;
+use crate::output::{Cell, Column, Format, Line, Row, bytes, key, list, text};
 use crate::session::Session;
 use clap::Args;
 use futures_util::TryStreamExt;
-use k2v_client::{Bucket, Items, KeyRange, PartitionCounts};
+use k2v_client::{BatchRead, Bucket, Items, KeyRange, PartitionCounts};
 
 /// List partitions, or the items of a partition
 ///
@@ -36,18 +36,22 @@ impl Ls {
         let bucket = session.bucket()?;
         let range = KeyRange { limit: self.limit, reverse: self.reverse, ..self.span.key_range() };
         let Some(pk) = &self.pk else { return list_partitions(session, &bucket, range).await };
-        let selection = Selection { range, conflicts_only: self.conflicts_only, tombstones: self.tombstones };
-        list_items(session, &bucket, pk, selection).await
+        let query = BatchRead {
+            conflicts_only: self.conflicts_only,
+            tombstones: self.tombstones,
+            ..BatchRead::range(pk, range)
+        };
+        list_items(session, &bucket, &query).await
     }
 }
 
-/// The chosen items of a partition, as a stream.
-pub(crate) fn items(bucket: &Bucket, pk: &str, selection: Selection) -> Items {
-    let mut items = bucket.items(pk).range(selection.range);
-    if selection.conflicts_only {
+/// The items that a query selects, as a stream.
+pub(crate) fn items(bucket: &Bucket, query: &BatchRead) -> Items {
+    let mut items = bucket.items(&query.partition_key).range(query.range.clone());
+    if query.conflicts_only {
         items = items.conflicts_only();
     }
-    if selection.tombstones {
+    if query.tombstones {
         items = items.tombstones();
     }
     items
@@ -56,26 +60,18 @@ pub(crate) fn items(bucket: &Bucket, pk: &str, selection: Selection) -> Items {
 pub(crate) async fn list_items(
     session: &mut Session,
     bucket: &Bucket,
-    pk: &str,
-    selection: Selection,
+    query: &BatchRead,
 ) -> Result<(), Failure> {
     let out = &mut session.out;
     if out.format() == Some(Format::Raw) {
-        let mut keys = items(bucket, pk, selection).keys();
+        let mut keys = items(bucket, query).keys();
         while let Some(key) = keys.try_next().await? {
             out.line(&key)?;
         }
         return Ok(());
     }
-    let mut listing = Listing::new::<Line>(out.format_or(Format::Table));
-    let mut items = items(bucket, pk, selection);
-    while let Some(entry) = items.try_next().await? {
-        listing.push(out, &Line::new(pk, entry))?;
-    }
-    if listing.is_empty() && out.is_terminal() {
-        session.terminal.remark("nothing matches");
-    }
-    listing.finish(out)
+    let lines = items(bucket, query).map_ok(|entry| Line::new(&query.partition_key, entry));
+    list(out, lines).await.map(|rows| remark_if_empty(session, rows))
 }
 
 pub(crate) async fn list_partitions(
@@ -83,16 +79,13 @@ pub(crate) async fn list_partitions(
     bucket: &Bucket,
     range: KeyRange,
 ) -> Result<(), Failure> {
-    let out = &mut session.out;
-    let mut listing = Listing::new::<PartitionCounts>(out.format_or(Format::Table));
-    let mut partitions = bucket.partitions().range(range);
-    while let Some(partition) = partitions.try_next().await? {
-        listing.push(out, &partition)?;
-    }
-    if listing.is_empty() && out.is_terminal() {
+    list(&mut session.out, bucket.partitions().range(range)).await.map(|rows| remark_if_empty(session, rows))
+}
+
+fn remark_if_empty(session: &Session, rows: u64) {
+    if rows == 0 && session.out.is_terminal() {
         session.terminal.remark("nothing matches");
     }
-    listing.finish(out)
 }
 
 impl Row for PartitionCounts {

@@ -189,7 +189,7 @@ fn read_secret() -> Result<Secret, Failure> {
 }
 
 fn list(session: &mut Session, path: &Path) -> Result<(), Failure> {
-    let file = connection::load_profiles(path).map_err(|error| Failure::Settings(error.to_string()))?;
+    let file = connection::load_profiles(path)?;
     let out = &mut session.out;
     let mut listing = Listing::new::<ProfileRow>(out.format_or(Format::Table));
     for (name, profile) in file.profile {
@@ -203,7 +203,7 @@ fn list(session: &mut Session, path: &Path) -> Result<(), Failure> {
         };
         listing.push(out, &row)?;
     }
-    if listing.is_empty() && out.is_terminal() {
+    if listing.rows == 0 && out.is_terminal() {
         session.terminal.remark("there are no profiles; `k2v-cli profile add NAME` makes one");
     }
     listing.finish(out)

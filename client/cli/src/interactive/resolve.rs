@@ -3,16 +3,13 @@
 use super::{ExpiryOptions, conflict};
 use crate::failure::Failure;
 use crate::output::{
-    Cell, Column, Format, Line, Listing, Row, conflict_preview, count, key, preview, quoted, short_key,
-    sorted, text,
+    Cell, Column, Line, Row, conflict_preview, count, key, list, preview, quoted, short_key, sorted, text,
 };
 use crate::session::Session;
 use crate::{connection, terminal};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use k2v_client::{BatchInsert, Bucket, Entry, Expiry, Item, Value};
 use serde::Serialize;
 use std::io::{self, Read, Write};
@@ -93,7 +90,8 @@ impl Resolve {
         }
         let mut resolved = 0;
         for pk in partitions_with_conflicts(&bucket, self.pk.clone()).await? {
-            for entry in conflicts_of(&bucket, &pk).await? {
+            let conflicts: Vec<Entry> = bucket.items(&pk).conflicts_only().try_collect().await?;
+            for entry in conflicts {
                 self.resolve(session, &bucket, &pk, &entry.sort_key, entry.item).await?;
                 resolved += 1;
             }
@@ -156,10 +154,9 @@ impl Resolve {
                 break;
             }
         }
-        let Failure::Conflict { message, hint } = conflict(pk, sk, &item) else {
-            return Err(Failure::other("the item is still in conflict"));
-        };
-        Err(Failure::Conflict { message: format!("another writer added a value meanwhile; {message}"), hint })
+        let failure = conflict(pk, sk, &item);
+        let message = format!("another writer added a value meanwhile; {failure}");
+        Err(Failure::Conflict { message, hint: failure.hint().unwrap_or_default() })
     }
 
     fn decide(&self, session: &Session, pk: &str, sk: &str, item: &Item) -> Result<Value, Failure> {
@@ -182,7 +179,7 @@ impl Resolve {
             return Ok(Value::Tombstone);
         }
         let can_ask = session.terminal.is_interactive();
-        let editor = named(&connection::environment);
+        let editor = connection::environment("VISUAL").or_else(|| connection::environment("EDITOR"));
         let is_text = siblings.iter().filter_map(Value::data).all(|data| std::str::from_utf8(data).is_ok());
         let number = match (self.choice.keep, editor) {
             (Some(number), _) => number,
@@ -260,18 +257,11 @@ impl Conflicts {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let ConflictsCommand::Ls(ls) = self.command.unwrap_or(ConflictsCommand::Ls(Ls::default()));
         let bucket = session.bucket()?;
-        let out = &mut session.out;
-        let mut listing = Listing::new::<Conflict>(out.format_or(Format::Table));
-        let mut found = 0;
-        for pk in partitions_with_conflicts(&bucket, ls.pk).await? {
-            let mut items = bucket.items(&pk).conflicts_only();
-            while let Some(entry) = items.try_next().await? {
-                found += 1;
-                listing.push(out, &Conflict(Line::new(&pk, entry)))?;
-            }
-        }
-        listing.finish(out)?;
-        if out.is_terminal() {
+        let conflicts = stream::iter(partitions_with_conflicts(&bucket, ls.pk).await?).flat_map(|pk| {
+            bucket.items(&pk).conflicts_only().map_ok(move |entry| Conflict(Line::new(&pk, entry)))
+        });
+        let found = list(&mut session.out, conflicts).await?;
+        if session.out.is_terminal() {
             session.out.flush()?;
             session.terminal.remark(&format!("{} with concurrent values", count(found, "item")));
         }
@@ -294,16 +284,10 @@ async fn partitions_with_conflicts(bucket: &Bucket, only: Option<String>) -> Res
     Ok(keys)
 }
 
-/// Collects every conflict of one partition, to resolve them one after another.
-async fn conflicts_of(bucket: &Bucket, pk: &str) -> Result<Vec<Entry>, Failure> {
-    Ok(bucket.items(pk).conflicts_only().try_collect().await?)
-}
-
 /// A sibling, as the command reads it on a line of its standard input.
 #[derive(Serialize)]
 struct SiblingLine<'a> {
-    /// Base64; null for a tombstone.
-    v: Option<String>,
+    v: &'a Value,
     /// The same as text, if it is text.
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<&'a str>,
@@ -339,11 +323,7 @@ pub(crate) fn run(command: &str, pk: &str, sk: &str, siblings: &[Value]) -> Resu
 fn input_of(siblings: &[Value]) -> Result<Vec<u8>, Failure> {
     let mut input = Vec::new();
     for value in siblings {
-        let data = value.data();
-        let line = SiblingLine {
-            v: data.map(|data| STANDARD.encode(data)),
-            text: data.and_then(|data| std::str::from_utf8(data).ok()),
-        };
+        let line = SiblingLine { v: value, text: value.data().and_then(|data| str::from_utf8(data).ok()) };
         serde_json::to_writer(&mut input, &line).map_err(|error| Failure::io("write JSON")(error.into()))?;
         input.push(b'\n');
     }
@@ -376,11 +356,6 @@ fn pipe_through(child: &mut Child, input: &[u8]) -> io::Result<Vec<u8>> {
 /// The candidate comment prefixes. The first one that starts no line of any value is used.
 const COMMENTS: [&str; 4] = ["#", ";", "%", "#k2v#"];
 
-/// The user's editor, from VISUAL or EDITOR.
-pub(super) fn named(env: &dyn Fn(&str) -> Option<String>) -> Option<String> {
-    env("VISUAL").or_else(|| env("EDITOR"))
-}
-
 /// Opens the editor with all siblings, and returns the edited text as the item's new value.
 fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>, Failure> {
     let buffer = Buffer::new(pk, sk, siblings)?;
@@ -403,9 +378,7 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         return Err(Failure::other(format!("nothing was done: the editor failed ({status})")));
     }
     // Reopen by path, because many editors save by renaming a new file.
-    let mut edited = String::new();
-    let read = std::fs::File::open(file.path()).and_then(|mut file| file.read_to_string(&mut edited));
-    read.map_err(Failure::io("read the edited file"))?;
+    let edited = std::fs::read_to_string(file.path()).map_err(Failure::io("read the edited file"))?;
     buffer.value_of(&edited).map_err(|why| Failure::other(format!("nothing was done: {why}")))
 }
 

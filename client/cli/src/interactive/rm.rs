@@ -1,9 +1,8 @@
 //! `rm`: deletes items, ranges of them, or everything in a bucket.
 
-use super::ls;
 use crate::failure::Failure;
-use crate::filter::{Selection, Span};
-use crate::output::{Format, Line, Listing, count, key};
+use crate::filter::Span;
+use crate::output::{self, Format, Line, count, key};
 use crate::session::Session;
 use clap::Args;
 use futures_util::TryStreamExt;
@@ -116,26 +115,15 @@ impl Rm {
             let found = page.items.into_iter().find(|partition| partition.partition_key == pk);
             return Ok(found.map_or(0, |partition| partition.entries));
         }
-        ls::items(bucket, pk, self.selection()).try_fold(0, async |items, _| Ok(items + 1)).await
+        bucket.items(pk).range(self.span.key_range()).try_fold(0, async |items, _| Ok(items + 1)).await
     }
 
     async fn list(&self, session: &mut Session, bucket: &Bucket, pk: &str) -> Result<(), Failure> {
-        let out = &mut session.out;
-        let mut listing = Listing::new::<Line>(out.format_or(Format::Table));
-        let mut items = ls::items(bucket, pk, self.selection());
-        let mut found = 0;
-        while let Some(entry) = items.try_next().await? {
-            found += 1;
-            listing.push(out, &Line::new(pk, entry))?;
-        }
-        listing.finish(out)?;
-        out.flush()?;
+        let lines = bucket.items(pk).range(self.span.key_range()).map_ok(|entry| Line::new(pk, entry));
+        let found = output::list(&mut session.out, lines).await?;
+        session.out.flush()?;
         session.terminal.remark(&format!("{} would be deleted; nothing was", count(found, "item")));
         Ok(())
-    }
-
-    fn selection(&self) -> Selection {
-        Selection { range: self.span.key_range(), ..Selection::default() }
     }
 }
 
@@ -200,7 +188,7 @@ async fn count_all(bucket: &Bucket) -> Result<(u64, u64), Failure> {
 
 /// Returns the number of deleted items even if a request fails.
 async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Failure>) {
-    let counter = session.terminal.counter("items");
+    let counter = session.terminal.counter();
     let mut chunks = bucket.partitions().try_chunks(PARTITIONS_AT_ONCE);
     let mut deleted = 0;
     let done = loop {
@@ -222,18 +210,11 @@ async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Fail
 }
 
 async fn list(session: &mut Session, bucket: &Bucket) -> Result<(), Failure> {
-    let out = &mut session.out;
-    let mut listing = Listing::new::<PartitionCounts>(out.format_or(Format::Table));
-    let mut partitions = bucket.partitions();
-    let mut found = 0;
     let mut items = 0_u64;
-    while let Some(partition) = partitions.try_next().await? {
-        found += 1;
-        items = items.saturating_add(partition.entries);
-        listing.push(out, &partition)?;
-    }
-    listing.finish(out)?;
-    out.flush()?;
+    let partitions =
+        bucket.partitions().inspect_ok(|partition| items = items.saturating_add(partition.entries));
+    let found = output::list(&mut session.out, partitions).await?;
+    session.out.flush()?;
     let partitions = count(found, "partition");
     let items = count(items, "item");
     session.terminal.remark(&format!("{items} in {partitions} would be deleted; nothing was"));

@@ -7,7 +7,7 @@ use crate::session::Session;
 use clap::Args;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use k2v_client::{Bucket, Error, Event as Received, Events, PollRange, ResetReason, SeenMarker};
+use k2v_client::{Bucket, Error, Event as Received, Events, ResetReason, SeenMarker};
 use serde::Serialize;
 use serde_json::json;
 use std::io::{self, Write};
@@ -48,7 +48,8 @@ const WIDTHS_MIN: [usize; 3] = ["snapshot".len(), 20, "1000.0 KiB".len()];
 
 impl Watch {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
-        let mut printer = self.printer(&session.out)?;
+        let format = self.format(&session.out)?;
+        let mut table = Table::new(COLUMNS).at_least(&WIDTHS_MIN);
         let bucket = session.bucket()?;
         let terminal = session.terminal;
         let remark = move |error: &Error| terminal.remark(&format!("interrupted ({error}); trying again"));
@@ -68,7 +69,7 @@ impl Watch {
                     terminal.remark(&format!(
                         "starting over ({reason}): the following items are the complete content"
                     ));
-                    if matches!(printer, Printer::Lines) {
+                    if format.is_some_and(Format::is_json) {
                         session.out.json_line(&json!({ "event": "reset", "reason": reason }))?;
                     }
                 }
@@ -79,7 +80,13 @@ impl Watch {
                     {
                         terminal.error(&failure.to_string());
                     }
-                    printer.print(&mut session.out, &event)?;
+                    match format {
+                        Some(Format::Table) => table.push(&mut session.out, event.cells())?,
+                        // A watch never ends, so it cannot be a single JSON document.
+                        Some(Format::Json | Format::Jsonl) => session.out.json_line(&event)?,
+                        Some(Format::Raw) => session.out.line(&event.line.raw())?,
+                        None => {}
+                    }
                 }
                 Received::Ready => event = "change",
                 // A later watch could not tell a part of the snapshot from a change.
@@ -87,7 +94,8 @@ impl Watch {
                     if self.markers {
                         session.out.json_line(&json!({ "event": "seen", "marker": marker }))?;
                     }
-                    printer.flush(&mut session.out)?;
+                    table.print_so_far(&mut session.out)?;
+                    session.out.flush()?;
                 }
                 Received::Cursor(_) | Received::Prune(_) => {}
             }
@@ -111,57 +119,19 @@ impl Watch {
                 return stream::iter(first).chain(events).boxed();
             }
         }
-        let Span { prefix, start, end } = self.span.clone();
-        open(bucket.watch(&self.pk, PollRange { prefix, start, end, etags: false })).boxed()
+        open(bucket.watch(&self.pk, self.span.poll_range())).boxed()
     }
 
-    fn printer(&self, out: &Out) -> Result<Printer, Failure> {
+    /// `None` if events are not printed.
+    fn format(&self, out: &Out) -> Result<Option<Format>, Failure> {
         let suited = if out.is_terminal() && !self.markers { Format::Table } else { Format::Jsonl };
         match out.format() {
-            None if self.exec.is_some() => Ok(Printer::Nothing),
+            None if self.exec.is_some() => Ok(None),
             Some(Format::Table | Format::Raw) if self.markers => {
                 Err(Failure::usage("--markers prints JSON lines: leave --output out, or choose jsonl"))
             }
-            format => Ok(match format.unwrap_or(suited) {
-                Format::Table => Printer::Table(Table::new(COLUMNS).at_least(&WIDTHS_MIN)),
-                // A watch never ends, so it cannot be a single JSON document.
-                Format::Json | Format::Jsonl => Printer::Lines,
-                Format::Raw => Printer::Keys,
-            }),
+            format => Ok(format.or(Some(suited))),
         }
-    }
-}
-
-/// How events are printed.
-enum Printer {
-    Table(Table),
-    Lines,
-    Keys,
-    Nothing,
-}
-
-impl Printer {
-    fn print(&mut self, out: &mut Out, event: &Event) -> Result<(), Failure> {
-        match self {
-            Self::Table(table) => {
-                let is_change = event.event == "change";
-                let style = if is_change { text::GOOD } else { text::FAINT };
-                let mut row = vec![Cell::styled(event.event, style)];
-                row.extend(event.line.cells());
-                table.push(out, row)
-            }
-            Self::Lines => out.json_line(event),
-            Self::Keys => out.line(&event.line.raw()),
-            Self::Nothing => Ok(()),
-        }
-    }
-
-    /// Flushes the printed events.
-    fn flush(&mut self, out: &mut Out) -> Result<(), Failure> {
-        if let Self::Table(table) = self {
-            table.print_so_far(out)?;
-        }
-        out.flush()
     }
 }
 
@@ -183,6 +153,13 @@ pub(super) struct Event {
     event: &'static str,
     #[serde(flatten)]
     pub(super) line: Line,
+}
+
+impl Event {
+    fn cells(&self) -> Vec<Cell> {
+        let style = if self.event == "change" { text::GOOD } else { text::FAINT };
+        [vec![Cell::styled(self.event, style)], self.line.cells()].concat()
+    }
 }
 
 /// Runs the command in a shell, with the event as a JSON line on its standard input, and waits for its end.

@@ -11,7 +11,8 @@ pub(crate) use text::{bytes, count, key, preview, printable, quoted, short_key, 
 use super::failure::Failure;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use k2v_client::{Entry, Item, Seconds, Value};
+use futures_util::{Stream, TryStreamExt};
+use k2v_client::{Entry, Error, Item, Seconds, Value};
 use k2v_copy::{TimedValue, with_expiry};
 use serde::{Deserialize, Serialize};
 
@@ -144,24 +145,37 @@ pub(crate) trait Row: Serialize {
     fn raw(&self) -> String;
 }
 
+/// Prints a stream as a [`Listing`], by default as a table. Returns the number of rows.
+pub(crate) async fn list<R: Row>(
+    out: &mut Out,
+    mut rows: impl Stream<Item = Result<R, Error>> + Unpin,
+) -> Result<u64, Failure> {
+    let mut listing = Listing::new::<R>(out.format_or(Format::Table));
+    while let Some(row) = rows.try_next().await? {
+        listing.push(out, &row)?;
+    }
+    let count = listing.rows;
+    listing.finish(out).map(|()| count)
+}
+
 /// A list that is being printed, row by row.
 pub(crate) struct Listing {
     format: Format,
     table: Table,
-    is_empty: bool,
+    pub(crate) rows: u64,
 }
 
 impl Listing {
     pub(crate) fn new<R: Row>(format: Format) -> Self {
-        Self { format, table: Table::new(R::COLUMNS), is_empty: true }
+        Self { format, table: Table::new(R::COLUMNS), rows: 0 }
     }
 
     pub(crate) fn push(&mut self, out: &mut Out, row: &impl Row) -> Result<(), Failure> {
-        let is_first = std::mem::replace(&mut self.is_empty, false);
+        self.rows += 1;
         match self.format {
             Format::Table => self.table.push(out, row.cells()),
             Format::Json => {
-                out.text(if is_first { "[\n" } else { ",\n" })?;
+                out.text(if self.rows == 1 { "[\n" } else { ",\n" })?;
                 out.json(row)
             }
             Format::Jsonl => out.json_line(row),
@@ -169,14 +183,10 @@ impl Listing {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.is_empty
-    }
-
     pub(crate) fn finish(self, out: &mut Out) -> Result<(), Failure> {
         match self.format {
             Format::Table => self.table.finish(out),
-            Format::Json => out.text(if self.is_empty { "[]\n" } else { "\n]\n" }),
+            Format::Json => out.text(if self.rows == 0 { "[]\n" } else { "\n]\n" }),
             Format::Jsonl | Format::Raw => Ok(()),
         }
     }

@@ -119,7 +119,6 @@ impl Out {
         self.json_line(value)
     }
 
-    /// Flushes the output.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.writer.flush().map_err(Failure::output)
     }

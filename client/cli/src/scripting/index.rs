@@ -1,7 +1,7 @@
 //! `read-index` and `list`.
 
 use super::range::print_head;
-use super::{Head, JsonList, ListOutput, PartitionJson, key_text};
+use super::{Head, JsonList, ListOutput, key_text};
 use crate::address::PartitionAddress;
 use crate::failure::Failure;
 use crate::filter::{Filter, Paged};
@@ -10,7 +10,8 @@ use crate::output::{Cell, Column, Format, Out, Table};
 use crate::session::Session;
 use clap::Args;
 use futures_util::{Stream, TryStreamExt, stream};
-use k2v_client::{Bucket, Error, Page, PartitionCounts};
+use k2v_client::{Error, Page, PartitionCounts};
+use serde_json::json;
 
 /// List the partitions of a bucket, with counts
 ///
@@ -32,22 +33,17 @@ impl ReadIndex {
             return ls::list_partitions(session, &bucket, self.page.key_range()).await;
         }
         let out = &mut session.out;
+        let partitions = bucket.partitions().range(self.page.key_range());
         if self.page.is_streamable() {
-            let partitions = bucket.partitions().range(self.page.key_range());
             return print(out, format, Head::NextKey(None), partitions).await;
         }
-        let Page { mut items, next_start } = self.read(&bucket).await?;
+        // These are buffered, as in `read-range`.
+        let Page { mut items, next_start } = match self.page.limit {
+            Some(_) => bucket.read_index(&self.page.key_range()).await?,
+            None => Page { items: partitions.try_collect().await?, next_start: None },
+        };
         items.sort_by(|a, b| a.partition_key.cmp(&b.partition_key));
         print(out, format, Head::NextKey(next_start), stream::iter(items.into_iter().map(Ok))).await
-    }
-
-    /// Reads the results that must be buffered before printing, as for `read-range`.
-    async fn read(&self, bucket: &Bucket) -> Result<Page<PartitionCounts>, Error> {
-        if self.page.limit.is_some() {
-            return bucket.read_index(&self.page.key_range()).await;
-        }
-        let items = bucket.partitions().range(self.page.key_range()).try_collect().await?;
-        Ok(Page { items, next_start: None })
     }
 }
 
@@ -80,7 +76,15 @@ async fn print(
     }
     let mut list = JsonList::begin(out, &head)?;
     while let Some(partition) = partitions.try_next().await? {
-        list.push(out, &PartitionJson::from(partition))?;
+        let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
+        let row = json!({
+            "bytes": bytes,
+            "conflicts": conflicts,
+            "entries": entries,
+            "partition_key": partition_key,
+            "values": values,
+        });
+        list.push(out, &row)?;
     }
     list.finish(out)
 }
@@ -97,6 +101,6 @@ pub(crate) struct List {
 impl List {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
-        ls::list_items(session, &bucket, self.address.pk(), self.filter.selection()).await
+        ls::list_items(session, &bucket, &self.filter.batch_read(self.address.pk())).await
     }
 }

@@ -10,7 +10,7 @@ use crate::output::{Format, Out, printable, readable, sorted};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use k2v_client::{Entry, PartitionCounts, Value};
+use k2v_client::{Entry, Value};
 use serde::Serialize;
 
 /// The two output forms of a list. The default is human-readable.
@@ -83,23 +83,6 @@ impl From<Entry> for EntryJson {
     }
 }
 
-/// A partition within the index.
-#[derive(Debug, Serialize)]
-struct PartitionJson {
-    bytes: u64,
-    conflicts: u64,
-    entries: u64,
-    partition_key: String,
-    values: u64,
-}
-
-impl From<PartitionCounts> for PartitionJson {
-    fn from(partition: PartitionCounts) -> Self {
-        let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
-        Self { bytes, conflicts, entries, partition_key, values }
-    }
-}
-
 /// A list that is being printed.
 struct JsonList {
     is_empty: bool,
@@ -144,7 +127,7 @@ enum Heading {
 fn value_line(value: &Value, heading: Heading, is_terminal: bool) -> String {
     let Some(data) = value.data() else { return "  tombstone".to_owned() };
     let (encoding, text) = match std::str::from_utf8(data) {
-        Ok(text) if is_terminal => ("utf-8", readable(data).unwrap_or_else(|| printable(text))),
+        Ok(_) if is_terminal => ("utf-8", readable(data).unwrap_or_default()),
         Ok(text) => ("utf-8", text.to_owned()),
         Err(_) => ("base64", STANDARD.encode(data)),
     };

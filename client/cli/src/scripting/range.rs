@@ -9,8 +9,8 @@ use crate::output::{Format, Out, sorted};
 use crate::session::Session;
 use clap::Args;
 use futures_util::{Stream, TryStreamExt, stream};
-use k2v_client::{Bucket, Changes, Entry, Error, Page, SeenMarker};
-use serde::Serialize;
+use k2v_client::{Changes, Entry, Error, Page, SeenMarker};
+use serde_json::json;
 use std::time::Duration;
 
 /// Read the items of a partition that a filter selects
@@ -30,31 +30,24 @@ pub(crate) struct ReadRange {
 impl ReadRange {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
-        let pk = self.address.pk();
+        let query = self.filter.batch_read(self.address.pk());
         let format = self.output.format(&session.out);
         if matches!(format, Format::Jsonl | Format::Raw) {
-            return ls::list_items(session, &bucket, pk, self.filter.selection()).await;
+            return ls::list_items(session, &bucket, &query).await;
         }
         let out = &mut session.out;
         if self.filter.page.is_streamable() {
-            let items = ls::items(&bucket, pk, self.filter.selection());
+            let items = ls::items(&bucket, &query);
             return print_entries(out, format, Head::NextKey(None), items).await;
         }
-        let Page { mut items, next_start } = self.page(&bucket).await?;
+        // These are buffered: one page, because only the server knows where the next one starts, or a whole range in
+        // reverse order.
+        let Page { mut items, next_start } = match query.range.limit {
+            Some(_) => bucket.read_batch(&[query]).await?.remove(0),
+            None => Page { items: ls::items(&bucket, &query).try_collect().await?, next_start: None },
+        };
         items.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
         print_entries(out, format, Head::NextKey(next_start), stream::iter(items.into_iter().map(Ok))).await
-    }
-
-    /// Reads the results that must be buffered before printing: one page, because only the server knows where the next
-    /// one starts, or a whole range in reverse order.
-    async fn page(&self, bucket: &Bucket) -> Result<Page<Entry>, Error> {
-        let pk = self.address.pk();
-        if self.filter.page.limit.is_none() {
-            let items = ls::items(bucket, pk, self.filter.selection()).try_collect().await?;
-            return Ok(Page { items, next_start: None });
-        }
-        let mut pages = bucket.read_batch(&[self.filter.batch_read(pk)]).await?;
-        Ok(pages.pop().unwrap_or(Page { items: Vec::new(), next_start: None }))
     }
 }
 
@@ -118,7 +111,7 @@ impl PollRange {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
         let pk = self.address.pk();
-        let range = self.keys.poll_range();
+        let range = self.keys.span.poll_range();
         let timeout = self.timeout.map(Duration::from_secs);
         let changes = bucket.poll_range(pk, &range, self.seen_marker.as_ref(), timeout).await?;
         let out = &mut session.out;
@@ -139,18 +132,11 @@ async fn print(out: &mut Out, format: Format, changes: Changes) -> Result<(), Fa
             print_entries(out, format, head, stream::iter(items.into_iter().map(Ok))).await
         }
         Format::Jsonl => {
-            let values = items.into_iter().map(EntryJson::from).collect();
-            out.json_line(&ChangesJson { seen_marker: marker.into(), values })
+            let values: Vec<_> = items.into_iter().map(EntryJson::from).collect();
+            out.json_line(&json!({ "seen_marker": marker, "values": values }))
         }
         Format::Raw => items.iter().try_for_each(|entry| out.line(&entry.sort_key)),
     }
-}
-
-/// The whole response, to print on one line.
-#[derive(Serialize)]
-struct ChangesJson {
-    seen_marker: String,
-    values: Vec<EntryJson>,
 }
 
 /// Delete the items of a partition that a filter selects
