@@ -23,13 +23,11 @@ pub struct Config {
     pub allow_world_readable_secrets: bool,
     /// How the nodes of a cluster find and authenticate each other.
     pub rpc: RpcConfig,
-    /// Automatic creation of the first layout.
     pub bootstrap: BootstrapConfig,
     pub k2v: K2vConfig,
     pub public: PublicEndpoints,
     /// The admin API's port. The commands use a Unix socket in `metadata_dir` instead.
     pub admin: AdminConfig,
-    /// The storage settings.
     pub store: StoreConfig,
     pub snapshots: SnapshotConfig,
     /// The continuous backup, if a repository is set.
@@ -119,7 +117,7 @@ pub struct TlsFiles {
 }
 
 /// The admin API's port.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct AdminConfig {
     /// Where it listens; without it there is only the Unix socket.
     pub bind_addr: Option<ListenAddr>,
@@ -135,7 +133,6 @@ pub struct AdminConfig {
     pub tls: Option<TlsFiles>,
 }
 
-/// The storage settings.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     /// When a write counts as durable.
@@ -246,14 +243,7 @@ impl Config {
             bootstrap: BootstrapConfig::default(),
             k2v: K2vConfig { bind_addr: None, region: REGION_DEFAULT.to_owned(), tls: None },
             public: PublicEndpoints::default(),
-            admin: AdminConfig {
-                bind_addr: None,
-                admin_token: None,
-                metrics_token: None,
-                metrics_require_token: false,
-                allowed_hosts: Vec::new(),
-                tls: None,
-            },
+            admin: AdminConfig::default(),
             store: StoreConfig {
                 durability: DurabilitySetting::Commit,
                 map_size_bytes: MAP_SIZE_BYTES_DEFAULT,

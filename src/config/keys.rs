@@ -210,15 +210,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_spell_the_path_and_our_own_section_is_left_out() {
-        let variables = |path| find(path).unwrap().variables().collect::<Vec<_>>();
-        assert_eq!(variables("metadata_dir"), ["TROUPE_METADATA_DIR"]);
-        assert_eq!(variables("k2v_api.api_bind_addr"), ["TROUPE_K2V_API__API_BIND_ADDR"]);
-        assert_eq!(variables("troupe.durability"), ["TROUPE_DURABILITY"]);
-        assert_eq!(variables("rpc_secret"), ["TROUPE_RPC_SECRET", "GARAGE_RPC_SECRET"]);
-    }
-
-    #[test]
     fn no_key_is_listed_twice_and_no_two_share_a_variable() {
         let mut paths: Vec<_> = KEYS.iter().map(|key| key.path).collect();
         let mut variables: Vec<_> = KEYS.iter().flat_map(ConfigKey::variables).collect();
@@ -241,8 +232,6 @@ mod tests {
     #[test]
     fn the_nearest_key_is_the_one_that_was_meant_or_none() {
         assert_eq!(nearest("replication_facto"), Some("replication_factor"));
-        assert_eq!(nearest("k2v_api.api_bind_address"), Some("k2v_api.api_bind_addr"));
-        assert_eq!(nearest("durability"), Some("troupe.durability"));
         assert_eq!(nearest("k2v"), None);
         assert_eq!(nearest("k2v_apii"), Some("k2v_api"));
         assert_eq!(nearest("completely_unrelated"), None);

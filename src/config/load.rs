@@ -22,10 +22,7 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] names the key, the file, the line, and what to do.
     pub fn load(file: Option<&Path>) -> Result<Config, ConfigError> {
-        let chosen = match file {
-            Some(file) => file.to_owned(),
-            None => find_default_file()?,
-        };
+        let chosen = file.map(Path::to_owned).map_or_else(find_default_file, Ok)?;
         let (text, mode) =
             read_with_mode(&chosen).map_err(|source| ConfigError::Read { path: chosen.clone(), source })?;
         let settings = Settings::read(&chosen, &text, &environment())?;

@@ -19,7 +19,6 @@ impl Secret {
         self.reveal().chars().count() < TOKEN_CHARS_MIN
     }
 
-    /// Wraps the text.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())
     }
@@ -42,15 +41,10 @@ const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
 /// Why a secret file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    /// An I/O error.
     #[error("it cannot be read: {0}")]
     Unreadable(#[from] io::Error),
-    /// Others may read the file.
     #[error("it can be read by others (mode {mode:04o}): run chmod 600 on it")]
-    Open {
-        /// Its permission bits.
-        mode: u32,
-    },
+    Open { mode: u32 },
 }
 
 impl Secret {
