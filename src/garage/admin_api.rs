@@ -108,10 +108,8 @@ impl GarageAdmin {
     /// `None` only if Garage itself answers that there is no such key. A proxy's 404 is an error.
     pub(crate) async fn key(&self, id: &str) -> Result<Option<GarageKey>, GarageError> {
         const CALL: &str = "GetKeyInfo";
-        let key: KeyInfo = match self.get(CALL, &[("id", id), ("showSecretKey", "true")]).await {
-            Err(GarageError::Refused { code, .. }) if code == "NoSuchAccessKey" => return Ok(None),
-            answer => answer?,
-        };
+        let query = [("id", id), ("showSecretKey", "true")];
+        let Some(key) = self.find::<KeyInfo>(CALL, &query, "NoSuchAccessKey").await? else { return Ok(None) };
         let secret = key.secret_access_key.filter(|_| key.access_key_id == id);
         Ok(Some(GarageKey {
             secret: secret.ok_or(GarageError::Malformed(CALL))?,
@@ -124,36 +122,38 @@ impl GarageAdmin {
 
     /// The permissions on a bucket, by key. There are none if Garage answers that there is no such bucket.
     pub(crate) async fn grants(&self, bucket: &str) -> Result<Grants, GarageError> {
-        match self.get::<BucketInfo>("GetBucketInfo", &[("id", bucket)]).await {
-            Err(GarageError::Refused { code, .. }) if code == "NoSuchBucket" => Ok(BTreeMap::new()),
-            info => Ok(grants(info?.keys)),
-        }
+        Ok(self.bucket::<BucketInfo>(bucket).await?.map(|info| grants(info.keys)).unwrap_or_default())
     }
 
     /// Whether Garage answers that there is no bucket of this id.
     pub async fn has_deleted(&self, bucket: &str) -> bool {
-        let answer = self.get::<BucketInfo>("GetBucketInfo", &[("id", bucket)]).await;
-        matches!(answer, Err(GarageError::Refused { code, .. }) if code == "NoSuchBucket")
+        matches!(self.bucket::<BucketInfo>(bucket).await, Ok(None))
     }
 
     /// `None` if the answer lacks the field, as before Garage 2.3, or if the bucket was deleted meanwhile.
     pub(crate) async fn cors_rules(&self, bucket: &str) -> Result<Option<Vec<CorsRule>>, GarageError> {
-        const CALL: &str = "GetBucketInfo";
-        let info: Value = match self.get(CALL, &[("id", bucket)]).await {
-            Err(GarageError::Refused { code, .. }) if code == "NoSuchBucket" => return Ok(None),
-            answer => answer?,
-        };
+        let info: Value = self.bucket(bucket).await?.unwrap_or_default();
         let Some(rules) = info.get("corsRules") else { return Ok(None) };
-        let rules = Option::<Vec<WireRule>>::deserialize(rules).map_err(|_| GarageError::Malformed(CALL))?;
+        let rules = Option::<Vec<WireRule>>::deserialize(rules)
+            .map_err(|_| GarageError::Malformed("GetBucketInfo"))?;
         Ok(Some(rules.into_iter().flatten().map(Into::into).collect()))
     }
 
-    async fn get<T: DeserializeOwned>(
+    async fn bucket<T: DeserializeOwned>(&self, id: &str) -> Result<Option<T>, GarageError> {
+        self.find("GetBucketInfo", &[("id", id)], "NoSuchBucket").await
+    }
+
+    /// `None` if Garage refuses with the code `absent`.
+    async fn find<T: DeserializeOwned>(
         &self,
         call: &'static str,
         query: &[(&str, &str)],
-    ) -> Result<T, GarageError> {
-        parse(call, &self.send(call, query, None).await?)
+        absent: &str,
+    ) -> Result<Option<T>, GarageError> {
+        match self.send(call, query, None).await {
+            Err(GarageError::Refused { code, .. }) if code == absent => Ok(None),
+            body => parse(call, &body?).map(Some),
+        }
     }
 
     /// Reads a list for at most `time`, in pages of `limit` entries. Each page begins with the last entry of the one

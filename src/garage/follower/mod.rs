@@ -28,7 +28,6 @@ pub struct GarageFollower<'a> {
 }
 
 impl<'a> GarageFollower<'a> {
-    /// A follower that has not begun.
     pub fn new(garage: &'a GarageAdmin, troupe: &'a dyn TroupeAccess) -> GarageFollower<'a> {
         let now = Instant::now();
         GarageFollower { garage, troupe, schedule: Schedule::new(now), info_due: now, problems: Vec::new() }
