@@ -156,12 +156,9 @@ impl PortTokens {
         if self.is_open_to(audience) {
             return Ok(Caller::Reader);
         }
-        let given = bearer(headers);
-        if given.is_none() && self.admin.is_none() && !is_metrics && snapshot.admin_tokens().next().is_none()
-        {
-            return Err(AdminError::NoTokenConfigured);
-        }
-        let given = given.ok_or(AdminError::NoToken)?;
+        let is_unconfigured = !is_metrics && self.admin.is_none() && snapshot.admin_tokens().next().is_none();
+        let refusal = |reason| if is_unconfigured { AdminError::NoTokenConfigured } else { reason };
+        let given = bearer(headers).ok_or_else(|| refusal(AdminError::NoToken))?;
         let login = self.identify(given, snapshot, now);
         if let Some(caller) = login.and_then(|login| login.authorise(name, snapshot, now)) {
             return Ok(caller);
@@ -170,8 +167,7 @@ impl PortTokens {
         if (is_metrics || is_about_caller) && self.metrics.as_ref().is_some_and(|s| same(s.reveal(), given)) {
             return Ok(Caller::Reader);
         }
-        let none = self.admin.is_none() && snapshot.admin_tokens().next().is_none() && !is_metrics;
-        Err(if none { AdminError::NoTokenConfigured } else { AdminError::TokenRefused })
+        Err(refusal(AdminError::TokenRefused))
     }
 }
 

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::cluster_now;
 use troupe_control::{Command, ControlError};
 
 /// An authorised call.
@@ -32,43 +33,41 @@ impl AdminCall {
     pub(super) fn new(
         head: &HttpRequest,
         endpoint: &'static str,
-        query: BTreeMap<String, String>,
+        query: Vec<(String, String)>,
         body: Bytes,
         caller: Caller,
-        now: WallMs,
         audit: Rc<AuditLine>,
     ) -> AdminCall {
+        let query = BTreeMap::from_iter(query);
         for (name, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
             audit.note(name, value);
         }
-        AdminCall { head: head.clone(), endpoint, query, body, caller, now, audit }
+        AdminCall { head: head.clone(), endpoint, query, body, caller, now: cluster_now(), audit }
     }
 
     /// Submits a change on behalf of the caller. The control plane checks a token again when it decides on the change.
     pub(super) async fn change(&self, admin: &Admin, command: Command) -> Result<(), AdminError> {
-        self.submit(admin, command).await?;
-        self.audit.note(audit::APPLIED, true);
-        Ok(())
-    }
-
-    async fn submit(&self, admin: &Admin, command: Command) -> Result<(), AdminError> {
-        let (token, scope, expires_ms) = match &self.caller {
-            Caller::Operator => return Ok(admin.control.change(command).await?),
-            Caller::Token { id, scope, expires_ms } => (*id, scope, *expires_ms),
+        let command = match self.caller {
+            Caller::Operator => command,
+            Caller::Token { id, .. } => {
+                Command::ByToken { token: id, endpoint: self.endpoint, command: Box::new(command) }
+            }
             Caller::Reader => return Err(AdminError::TokenRefused),
         };
-        let command = Command::ByToken { token, endpoint: self.endpoint, command: Box::new(command) };
-        match admin.control.change(command).await {
-            Err(ControlError::StrongerToken) => {
-                let expires =
-                    expires_ms.map(|ms| format!(" and an `expiration` of {} at the latest", rfc3339(ms)));
-                Err(AdminError::BeyondCaller {
-                    scope: scope.join(", "),
-                    expires: expires.unwrap_or_default(),
-                })
-            }
-            outcome => Ok(outcome?),
+        let outcome = admin.control.change(command).await;
+        if let (Err(ControlError::StrongerToken), Caller::Token { scope, expires_ms, .. }) =
+            (&outcome, &self.caller)
+        {
+            let expires =
+                expires_ms.map(|ms| format!(" and an `expiration` of {} at the latest", rfc3339(ms)));
+            return Err(AdminError::BeyondCaller {
+                scope: scope.join(", "),
+                expires: expires.unwrap_or_default(),
+            });
         }
+        outcome?;
+        self.audit.note(audit::APPLIED, true);
+        Ok(())
     }
 
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {

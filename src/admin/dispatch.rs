@@ -7,17 +7,16 @@ use super::error::{AdminError, AdminResult};
 use super::limits::BODY_TIMEOUT;
 use super::state::Admin;
 use super::{audit, handlers};
-use actix_http::{Request, Response};
+use actix_http::{Request, RequestHead, Response};
 use actix_web::body::BoxBody;
 use actix_web::http::Method;
-use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
+use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::account::Account;
-use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_garage::TROUPE_HEADER;
 use troupe_gateway::edge;
@@ -36,17 +35,14 @@ impl Admin {
         if bearer(request.headers()).is_some() {
             return Ok(());
         }
-        let admitted = admit(self, request.method(), request.path(), request.headers(), cluster_now());
+        let admitted = admit(self, request.head());
         admitted.map(|_| ()).map_err(|error| error.response(&self.identity.region, request.path()).into())
     }
 }
 
 async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Admin>) -> HttpResponse {
     let result = dispatch(&request, payload, &admin).await;
-    let mut response = match result {
-        Ok(response) => response,
-        Err(error) => error.response(&admin.identity.region, request.path()),
-    };
+    let mut response = result.unwrap_or_else(|error| error.response(&admin.identity.region, request.path()));
     response.headers_mut().insert(HeaderName::from_static(TROUPE_HEADER), HeaderValue::from_static("1"));
     log::debug!("admin: {} {} {}", request.method(), request.path(), response.status().as_u16());
     response
@@ -70,7 +66,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
         (false, _) => AuditLine::default(),
         (true, Some(login)) => audit::begin(admin, login, admin.access.name(), request, endpoint.name),
         (true, None) => {
-            admit(admin, request.method(), request.path(), request.headers(), cluster_now())?;
+            admit(admin, request.head())?;
             return Err(AdminError::TokenRefused);
         }
     });
@@ -86,22 +82,14 @@ async fn serve(
     admin: &Admin,
     line: Rc<AuditLine>,
 ) -> AdminResult {
-    let check = || admit(admin, request.method(), request.path(), request.headers(), cluster_now());
+    let check = || admit(admin, request.head());
     let (endpoint, caller) = check()?;
     claim_slot(request, admin, endpoint, &caller)?;
     let body = read_body(payload, &caller, endpoint.body_bytes_max).await?;
     // The token may have been revoked while the body arrived.
     let (_, caller) = check()?;
     check_request(endpoint, &query, &body)?;
-    let call = AdminCall::new(
-        request,
-        endpoint.name,
-        query.into_iter().collect(),
-        body,
-        caller,
-        cluster_now(),
-        line,
-    );
+    let call = AdminCall::new(request, endpoint.name, query, body, caller, line);
     execute(admin, endpoint, &call, || check().map(drop)).await
 }
 
@@ -125,15 +113,10 @@ pub(super) async fn execute(
 }
 
 /// Runs all checks that do not need the body.
-fn admit(
-    admin: &Admin,
-    method: &Method,
-    path: &str,
-    headers: &HeaderMap,
-    now: WallMs,
-) -> Result<(&'static Endpoint, Caller), AdminError> {
-    let endpoint = handlers::by_path(path).ok_or(AdminError::UnknownEndpoint)?;
-    let caller = admin.authorise(endpoint.name, endpoint.audience, headers, now)?;
+fn admit(admin: &Admin, head: &RequestHead) -> Result<(&'static Endpoint, Caller), AdminError> {
+    let RequestHead { method, uri, headers, .. } = head;
+    let endpoint = handlers::by_path(uri.path()).ok_or(AdminError::UnknownEndpoint)?;
+    let caller = admin.authorise(endpoint.name, endpoint.audience, headers)?;
     // Load balancers probe with HEAD instead of GET.
     let is_head = method == Method::HEAD && endpoint.method == Method::GET;
     if method != endpoint.method && !is_head {

@@ -101,17 +101,19 @@ pub(super) enum AdminError {
 impl AdminError {
     /// The HTTP status and the error code.
     fn kind(&self) -> (StatusCode, &'static str) {
-        let bad_request = (StatusCode::BAD_REQUEST, "InvalidRequest");
         match self {
             AdminError::Control(error) => control_kind(error),
-            AdminError::Backup(BackupError::Unavailable(_)) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
-            }
-            AdminError::Backup(_) => bad_request,
+            AdminError::Backup(BackupError::Unavailable(_))
+            | AdminError::ShareUsedUp
+            | AdminError::CutOff
+            | AdminError::Replicas(_)
+            | AdminError::Time(_)
+            | AdminError::Write(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
             AdminError::Name(NameError::Alias) => (StatusCode::BAD_REQUEST, "InvalidBucketName"),
             AdminError::Name(
                 NameError::KeyId | NameError::SecretKey | NameError::AdminTokenId | NameError::FreeText,
             )
+            | AdminError::Backup(_)
             | AdminError::NoConsole
             | AdminError::Body(_)
             | AdminError::Query(_)
@@ -119,11 +121,8 @@ impl AdminError {
             | AdminError::Missing(_)
             | AdminError::OneOf(_)
             | AdminError::Field { .. }
-            | AdminError::Ambiguous { .. } => bad_request,
+            | AdminError::Ambiguous { .. } => (StatusCode::BAD_REQUEST, "InvalidRequest"),
             AdminError::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "RequestTimeout"),
-            AdminError::ShareUsedUp | AdminError::CutOff => {
-                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
-            }
             AdminError::NoBucketFound(_) => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             AdminError::NoKeyFound(_) => (StatusCode::NOT_FOUND, "NoSuchAccessKey"),
             AdminError::NoTokenFound(_) => (StatusCode::NOT_FOUND, "NoSuchAdminToken"),
@@ -138,9 +137,6 @@ impl AdminError {
             AdminError::NotOffered { .. } => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             AdminError::UnknownEndpoint => (StatusCode::NOT_FOUND, "InvalidRequest"),
             AdminError::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "InvalidRequest"),
-            AdminError::Replicas(_) | AdminError::Time(_) | AdminError::Write(_) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
-            }
         }
     }
 
@@ -174,7 +170,9 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         ControlError::AliasTaken(_) | ControlError::BucketIdTaken(_) => {
             (StatusCode::CONFLICT, "BucketAlreadyExists")
         }
-        ControlError::KeyIdTaken(_) => (StatusCode::CONFLICT, "KeyAlreadyExists"),
+        ControlError::KeyIdTaken(_) | ControlError::OtherSecret(_) => {
+            (StatusCode::CONFLICT, "KeyAlreadyExists")
+        }
         ControlError::AdminTokenIdTaken(_) => (StatusCode::CONFLICT, "AdminTokenAlreadyExists"),
         ControlError::NoSuchAlias(_)
         | ControlError::LastAlias(_)
@@ -194,7 +192,6 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         ControlError::TokenRevoked | ControlError::StrongerToken => (StatusCode::FORBIDDEN, "AccessDenied"),
         ControlError::NotClosed(_) => (StatusCode::CONFLICT, "BucketNotClosed"),
         ControlError::ImportOutdated => (StatusCode::CONFLICT, "ImportOutdated"),
-        ControlError::OtherSecret(_) => (StatusCode::CONFLICT, "KeyAlreadyExists"),
         ControlError::NoMajority { .. }
         | ControlError::NoLayout
         | ControlError::NoRole

@@ -13,7 +13,9 @@ pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) 
     if layout.number == 0 {
         return Vec::new();
     }
-    let differs = |key: &str, option: &str, file: String, cluster: String| {
+    let differs = |key: &str, option: &str, file: &dyn ToString, cluster: &dyn ToString| {
+        let file = file.to_string();
+        let cluster = cluster.to_string();
         (file != cluster).then(|| {
             format!(
                 "`{key}` is {file} in this node's configuration and {cluster} in the cluster's layout, which takes \
@@ -23,10 +25,16 @@ pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) 
         })
     };
     let LayoutParameters { replication_factor, consistency, .. } = layout.parameters;
-    let copies = (configured.replication_factor.to_string(), replication_factor.to_string());
-    let modes = (configured.consistency.to_string(), consistency.to_string());
-    let copies = differs("replication_factor", "replication-factor", copies.0, copies.1);
-    copies.into_iter().chain(differs("consistency_mode", "consistency-mode", modes.0, modes.1)).collect()
+    let copies = differs(
+        "replication_factor",
+        "replication-factor",
+        &configured.replication_factor,
+        &replication_factor,
+    );
+    copies
+        .into_iter()
+        .chain(differs("consistency_mode", "consistency-mode", &configured.consistency, &consistency))
+        .collect()
 }
 
 /// Why a read through this node may fail now.
@@ -84,11 +92,11 @@ pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
     let ShardAvailability { by_quorum, by_all, .. } = admin.node.served().await;
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
-    let storage: Vec<_> = roles.iter().filter(|(_, role)| role.capacity_bytes.is_some()).collect();
+    let storage = snapshot.layout.version().storage_nodes();
     let this = admin.identity.node;
     let peers = admin.node.peers();
     let is_up = |node: &NodeId| *node == this || peers.get(node).is_some_and(|peer| peer.state.is_up());
-    let storage_nodes_up = storage.iter().filter(|(node, _)| is_up(node)).count();
+    let storage_nodes_up = storage.iter().filter(|node| is_up(node)).count();
     let status = match (by_quorum == SHARD_COUNT, by_all == SHARD_COUNT) {
         (true, true) => "healthy",
         (true, false) => "degraded",

@@ -111,17 +111,8 @@ impl InProcessClient {
         });
         let answer = async {
             self.require(name)?;
-            let query = query.into_iter().collect();
             let caller = self.caller(name)?;
-            let call = AdminCall::new(
-                &self.head,
-                endpoint.name,
-                query,
-                body,
-                caller,
-                cluster_now(),
-                Rc::clone(&line),
-            );
+            let call = AdminCall::new(&self.head, endpoint.name, query, body, caller, Rc::clone(&line));
             Ok(execute(&self.admin, endpoint, &call, || self.caller(name).map(drop)).await?)
         };
         let answer: Result<_, CallFailure> = answer.await;

@@ -180,7 +180,7 @@ fn in_units(name: &str, value: f64) -> String {
 
 // `GetTraffic` and `ListRecentRequests`: the gateway's recent past, with the names that operators know.
 
-pub(super) fn traffic(admin: &Admin) -> TrafficResp {
+fn traffic(admin: &Admin) -> TrafficResp {
     let minute = |MinuteCounts { minute, latencies, polls, refused }| TrafficMinute {
         start: minute * 60,
         requests: polls + latencies.iter().sum::<u64>(),
@@ -221,7 +221,7 @@ pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
     seconds.ok_or(AdminError::Field { field: "seconds", expected: "a number from 1 to 30" })
 }
 
-pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
+async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
     let sampling = admin.top.begin()?;
     let before = admin.node.disk_reads();
     tokio::time::sleep(Duration::from_secs(seconds.min(TOP_SECONDS_MAX).into())).await;

@@ -133,19 +133,9 @@ pub struct NodeStatus {
 #[derive(Debug, thiserror::Error)]
 pub enum VariableError {
     #[error("no variable is called `{name}`; `troupe worker get` lists them")]
-    Unknown {
-        /// The requested name.
-        name: String,
-    },
+    Unknown { name: String },
     #[error("`{value}` is not a value of `{name}`: give {expected}")]
-    Value {
-        name: String,
-        /// The rejected value.
-        value: String,
-        /// A description of the valid values.
-        expected: &'static str,
-    },
-    /// The value could not be saved.
+    Value { name: String, value: String, expected: &'static str },
     #[error("the change cannot be saved, so it was not applied: {0}")]
     NotKept(#[from] std::io::Error),
 }

@@ -41,12 +41,10 @@ pub(super) fn admin_token<'s>(
     snapshot: &'s ControlSnapshot,
     search: &str,
 ) -> Result<&'s AdminToken, AdminError> {
-    let tokens = || snapshot.admin_tokens();
-    let named: Vec<_> = tokens().filter(|token| token.name.as_str() == search).collect();
-    let found = match named.is_empty() {
-        false => named,
-        true => tokens().filter(|token| has_id_prefix(&token.id.to_string(), search)).collect(),
-    };
+    let mut found: Vec<_> = snapshot.admin_tokens().filter(|token| token.name.as_str() == search).collect();
+    if found.is_empty() {
+        found.extend(snapshot.admin_tokens().filter(|token| has_id_prefix(&token.id.to_string(), search)));
+    }
     only(&found, "admin tokens", search, AdminError::NoTokenFound)
 }
 

@@ -13,7 +13,6 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
-use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::cluster_now;
 use troupe_control::Control;
 use troupe_garage::GarageService;
@@ -81,13 +80,16 @@ impl Admin {
         name: &str,
         audience: Audience,
         headers: &HeaderMap,
-        now: WallMs,
     ) -> Result<Caller, AdminError> {
         match self.access {
             ListenerAuth::Socket => Ok(Caller::Operator),
-            ListenerAuth::Port => {
-                self.if_current(self.tokens.check(name, audience, headers, &self.control.snapshot(), now)?)
-            }
+            ListenerAuth::Port => self.if_current(self.tokens.check(
+                name,
+                audience,
+                headers,
+                &self.control.snapshot(),
+                cluster_now(),
+            )?),
         }
     }
 

@@ -112,9 +112,9 @@ impl<'r> Visit<'r> {
         }
     }
 
-    /// Whether the scope has all of these names.
-    pub(super) fn may(&self, names: &[&str]) -> bool {
-        names.iter().all(|name| self.api.allows(name))
+    /// Whether the scope has this name.
+    pub(super) fn may(&self, name: &str) -> bool {
+        self.api.allows(name)
     }
 
     pub(super) fn check_form_token(&self, form: &Fields) -> Result<(), CallFailure> {

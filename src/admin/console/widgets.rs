@@ -8,8 +8,7 @@ use actix_web::http::StatusCode;
 use jiff::Timestamp;
 use maud::{Markup, PreEscaped, html};
 use troupe_base::cluster_time::cluster_now;
-use troupe_config::Bytes;
-use troupe_config::duration;
+use troupe_config::{Bytes, duration};
 
 /// The meaning of a colour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -131,10 +130,12 @@ pub(super) fn bounded_table<T>(
     render: impl Fn(&T) -> Markup,
 ) -> Markup {
     let (rows, left_out) = fit(rows, (usize::MAX, bytes_max), render);
-    html! {
-        (table(columns, &rows))
-        @if left_out.is_some() { p.hint { "There are more. " code { (command) } " lists them all." } }
-    }
+    html! { (table(columns, &rows)) @if left_out.is_some() { (more(command)) } }
+}
+
+/// Ends a list that is cut.
+pub(super) fn more(command: &str) -> Markup {
+    html! { p.hint { "There are more. " code { (command) } " lists them all." } }
 }
 
 /// A table of one page of `rows`, from the row that the query's `from` names. `link` makes the URL for another `from`.
@@ -249,12 +250,6 @@ pub(super) fn when(date: &str) -> Markup {
     let span = duration(ahead.unsigned_abs());
     let exact = format!("{time:.0}");
     html! { time datetime=(exact) title=(exact) { @if ahead > 0 { "in " (span) } @else { (span) " ago" } } }
-}
-
-/// Milliseconds since 1970 in RFC 3339.
-pub(super) fn date(unix_ms: u64) -> String {
-    let time = i64::try_from(unix_ms).ok().and_then(|unix_ms| Timestamp::from_millisecond(unix_ms).ok());
-    time.unwrap_or(Timestamp::MAX).to_string()
 }
 
 /// The beginning of an id, as the commands show it.

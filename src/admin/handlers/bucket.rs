@@ -23,6 +23,8 @@ use troupe_control::{Alias, Bucket, Command, Control, ControlError, ControlSnaps
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::OutcomePool;
 
+const ADD_ALIAS: &str = "AddBucketAlias";
+
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get::<Vec<ListBucketsResponseItem>>("ListBuckets", list, "All buckets")
@@ -62,6 +64,14 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         .extension()
         .by_id()
         .accepts("globalAlias", "A new name, if another bucket has taken an old one"),
+        Endpoint::post::<GetBucketInfoResponse>(ADD_ALIAS, change_alias, "Add an alias to a bucket")
+            .takes::<BucketAliasRequest>(),
+        Endpoint::post::<GetBucketInfoResponse>(
+            "RemoveBucketAlias",
+            change_alias,
+            "Remove an alias from a bucket",
+        )
+        .takes::<BucketAliasRequest>(),
     ]
 }
 
@@ -128,16 +138,12 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = BucketId(rand::random());
     call.audit.note("id", id.to_string());
     let global_alias = asked.global_alias.map(|alias| alias.parse()).transpose()?;
-    let local_alias = asked
-        .local_alias
-        .map(|local| {
-            Ok::<_, AdminError>((
-                search::key_id(&local.access_key_id)?,
-                local.alias.parse()?,
-                local.allow.into(),
-            ))
-        })
-        .transpose()?;
+    let local_alias = match asked.local_alias {
+        Some(local) => {
+            Some((search::key_id(&local.access_key_id)?, local.alias.parse()?, local.allow.into()))
+        }
+        None => None,
+    };
     call.change(admin, Command::CreateBucket { id, global_alias, local_alias }).await?;
     // The new bucket is empty, so no replica is queried, and the call succeeds even if some are down.
     info_with(admin, id, BucketUsage::default(), 0)
@@ -145,7 +151,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 /// Quotas come last, because any quotas are valid: an invalid request changes nothing.
 async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
+    let id = by_id(admin, call)?;
     let asked: UpdateBucketRequestBody = call.body()?;
     let refuse = |reason| Err(AdminError::NotOffered { endpoint: "this change of a bucket", reason });
     if asked.website_access.is_some_and(|website| !website.is_empty()) {
@@ -166,7 +172,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 /// A write that commits after the bucket was closed is not acknowledged.
 async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
+    let id = by_id(admin, call)?;
     // The day in which it can be undeleted begins now.
     cluster_time().latest?;
     // Close the bucket first, so that no write lands between the emptiness check and the deletion. If this call stops
@@ -196,6 +202,29 @@ async fn undelete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let alias = call.parameter("globalAlias").map(str::parse).transpose()?;
     call.change(admin, Command::UndeleteBucket { id, alias }).await?;
     info(admin, id).await
+}
+
+async fn change_alias(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let asked: BucketAliasRequest = call.body()?;
+    let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
+    let (key, alias) = match (asked.global_alias, asked.local_alias, asked.access_key_id) {
+        (Some(alias), None, None) => (None, alias.parse()?),
+        (None, Some(alias), Some(key)) => (Some(search::key_id(&key)?), alias.parse()?),
+        _ => return Err(AdminError::OneOf("`globalAlias`, and `localAlias` with `accessKeyId`")),
+    };
+    let command = match (call.endpoint, key) {
+        (ADD_ALIAS, None) => Command::AddGlobalAlias { id, alias },
+        (ADD_ALIAS, Some(key)) => Command::AddLocalAlias { id, key, alias },
+        (_, None) => Command::RemoveGlobalAlias { id, alias },
+        (_, Some(key)) => Command::RemoveLocalAlias { id, key, alias },
+    };
+    call.change(admin, command).await?;
+    info(admin, id).await
+}
+
+/// The bucket that the parameter `id` names.
+pub(super) fn by_id(admin: &Admin, call: &AdminCall) -> Result<BucketId, AdminError> {
+    Ok(existing(&admin.control.snapshot(), call.needed("id")?)?.id)
 }
 
 /// The bucket with exactly this id.
@@ -256,14 +285,14 @@ fn keys_of(snapshot: &ControlSnapshot, bucket: &Bucket) -> Vec<GetBucketInfoKey>
         permissions: key.permissions(bucket.id).into(),
         read_prefix: key.prefixes(bucket.id).read.as_ref().map(|prefix| prefix.as_str().to_owned()),
         write_prefix: key.prefixes(bucket.id).write.as_ref().map(|prefix| prefix.as_str().to_owned()),
-        bucket_local_aliases: bucket
-            .local_aliases
-            .iter()
-            .filter(|(owner, _)| *owner == key.id)
-            .map(|(_, alias)| alias.to_string())
-            .collect(),
+        bucket_local_aliases: local_aliases(bucket, key.id),
     })
     .collect()
+}
+
+pub(super) fn local_aliases(bucket: &Bucket, key: KeyId) -> Vec<String> {
+    let own = bucket.local_aliases.iter().filter(|(owner, _)| *owner == key);
+    own.map(|(_, alias)| alias.to_string()).collect()
 }
 
 // Bucket deletion, in three steps: close the bucket to writes, check that it is empty, then delete it or reopen it. If
@@ -319,49 +348,4 @@ pub async fn finish_abandoned_deletions(control: Control, data: Arc<dyn StoredDa
         }
     })
     .await;
-}
-
-enum Name {
-    Global(Alias),
-    Local(KeyId, Alias),
-}
-
-pub(super) fn alias_endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::post::<GetBucketInfoResponse>("AddBucketAlias", add, "Add an alias to a bucket")
-            .takes::<BucketAliasRequest>(),
-        Endpoint::post::<GetBucketInfoResponse>("RemoveBucketAlias", remove, "Remove an alias from a bucket")
-            .takes::<BucketAliasRequest>(),
-    ]
-}
-
-async fn add(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let (id, name) = read(admin, call)?;
-    let command = match name {
-        Name::Global(alias) => Command::AddGlobalAlias { id, alias },
-        Name::Local(key, alias) => Command::AddLocalAlias { id, key, alias },
-    };
-    call.change(admin, command).await?;
-    info(admin, id).await
-}
-
-async fn remove(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let (id, name) = read(admin, call)?;
-    let command = match name {
-        Name::Global(alias) => Command::RemoveGlobalAlias { id, alias },
-        Name::Local(key, alias) => Command::RemoveLocalAlias { id, key, alias },
-    };
-    call.change(admin, command).await?;
-    info(admin, id).await
-}
-
-fn read(admin: &Admin, call: &AdminCall) -> Result<(BucketId, Name), AdminError> {
-    let asked: BucketAliasRequest = call.body()?;
-    let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
-    let name = match (asked.global_alias, asked.local_alias, asked.access_key_id) {
-        (Some(alias), None, None) => Name::Global(alias.parse()?),
-        (None, Some(alias), Some(key)) => Name::Local(search::key_id(&key)?, alias.parse()?),
-        _ => return Err(AdminError::OneOf("`globalAlias`, and `localAlias` with `accessKeyId`")),
-    };
-    Ok((id, name))
 }

@@ -1,4 +1,4 @@
-use super::layout::shard_bytes;
+use super::layout::{assigned, shard_bytes};
 use crate::audit::FAILED_NODES;
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
@@ -6,8 +6,7 @@ use crate::error::{AdminError, AdminResult};
 use crate::health;
 use crate::model::{
     ConnectNodeResponse, FinalizeUpgradeRequest, FindingResp, FreeSpaceResp, GetClusterHealthResponse,
-    GetClusterStatisticsResponse, GetClusterStatusResponse, GetUpgradeStatusResponse, NodeAssignedRole,
-    NodeResp,
+    GetClusterStatisticsResponse, GetClusterStatusResponse, GetUpgradeStatusResponse, NodeResp,
 };
 use crate::{
     Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, findings, hostname, local, upgrade,
@@ -55,11 +54,25 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             "Connect to other nodes: `<node id>@<host>:<port>`",
         )
         .takes::<Vec<String>>(),
+        Endpoint::get::<GetUpgradeStatusResponse>(
+            "GetUpgradeStatus",
+            upgrade_status,
+            "The format version of the cluster, and those that its nodes support",
+        )
+        .extension(),
+        Endpoint::post::<GetUpgradeStatusResponse>(
+            "FinalizeUpgrade",
+            finalize,
+            "Raise the format version; no node can go back afterwards",
+        )
+        .takes::<FinalizeUpgradeRequest>()
+        .extension(),
     ]
 }
 
 async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
-    let (space, memory) = tokio::join!(free_space(admin), ask_all(admin, &LocalCall::GetMemory));
+    let (space, memory) =
+        tokio::join!(ask_all(admin, &LocalCall::GetFreeSpace), ask_all(admin, &LocalCall::GetMemory));
     let findings = findings::all(admin).await;
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
@@ -86,29 +99,23 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
 
 fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<&PeerInfo>) -> NodeResp {
     let is_self = node == admin.identity.node;
+    let own = |text| is_self.then_some(text);
+    let (garage_version, addr, hostname) = match peer {
+        Some(peer) => (peer.version.clone(), peer.addr.clone(), peer.hostname.clone()),
+        None => {
+            (own(admin.identity.program.to_string()), own(admin.identity.rpc_addr.clone()), own(hostname()))
+        }
+    };
     NodeResp {
         id: node.to_string(),
-        garage_version: match peer {
-            Some(peer) => peer.version.clone(),
-            None => is_self.then(|| admin.identity.program.to_string()),
-        },
-        addr: match peer {
-            Some(peer) => peer.addr.clone(),
-            None => is_self.then(|| admin.identity.rpc_addr.clone()),
-        },
-        hostname: match peer {
-            Some(peer) => peer.hostname.clone(),
-            None => is_self.then(hostname),
-        },
+        garage_version,
+        addr,
+        hostname,
         is_up: is_self || peer.is_some_and(|peer| peer.state.is_up()),
         last_seen_secs_ago: peer.filter(|peer| !peer.state.is_up()).and_then(|peer| peer.since_s),
         state: if is_self { Some("up".to_owned()) } else { peer.map(|peer| peer.state.word().to_owned()) },
         state_secs: peer.and_then(|peer| peer.since_s),
-        role: role.map(|role| NodeAssignedRole {
-            zone: role.zone.clone(),
-            tags: role.tags.clone(),
-            capacity: role.capacity_bytes,
-        }),
+        role: role.map(assigned),
         draining: false,
         data_partition: None,
         metadata_partition: None,
@@ -142,15 +149,11 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
     json(&outcomes)
 }
 
-async fn free_space(admin: &Admin) -> BTreeMap<NodeId, FreeSpaceResp> {
-    ask_all(admin, &LocalCall::GetFreeSpace).await
-}
-
 /// The answers of this node and of the nodes that respond in time.
 async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeMap<NodeId, T> {
     let peers = admin.node.peers().into_iter().filter(|(_, peer)| peer.state == PeerLiveness::Up);
     let asked = peers.map(|(node, _)| async move {
-        Some((node, tokio::time::timeout(PEER_TIMEOUT, admin.node.ask(node, call.clone())).await.ok()?))
+        Some((node, timeout(PEER_TIMEOUT, admin.node.ask(node, call.clone())).await.ok()?))
     });
     let (of_peers, own) = tokio::join!(join_all(asked), local::answer(admin, call.clone()));
     let parsed = |(node, answer)| match answer {
@@ -162,7 +165,11 @@ async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeM
 
 /// Statistics of the whole cluster, as lines and as numbers.
 async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
-    let (health, space, usage) = tokio::join!(health::of(admin), free_space(admin), usage_of_all(admin));
+    let (health, space, usage) = tokio::join!(
+        health::of(admin),
+        ask_all::<FreeSpaceResp>(admin, &LocalCall::GetFreeSpace),
+        usage_of_all(admin)
+    );
     let snapshot = admin.control.snapshot();
     let version = snapshot.layout.version();
     // Items spread evenly over shards, so the disk with the least free space per shard fills first.
@@ -201,30 +208,12 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
 async fn usage_of_all(admin: &Admin) -> Option<BTreeMap<BucketId, BucketUsage>> {
     let buckets: Vec<_> = admin.control.snapshot().buckets().iter().map(|bucket| bucket.id).collect();
     let count = buckets.len();
-    let usage = tokio::time::timeout(PEER_TIMEOUT, admin.data.usage_by_bucket(buckets)).await.ok()?;
+    let usage = timeout(PEER_TIMEOUT, admin.data.usage_by_bucket(buckets)).await.ok()?;
     (usage.len() == count).then_some(usage)
 }
 
 async fn health(admin: &Admin, _: &AdminCall) -> AdminResult {
     json(&health::of(admin).await)
-}
-
-pub(super) fn upgrade_endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::get::<GetUpgradeStatusResponse>(
-            "GetUpgradeStatus",
-            upgrade_status,
-            "The format version of the cluster, and those that its nodes support",
-        )
-        .extension(),
-        Endpoint::post::<GetUpgradeStatusResponse>(
-            "FinalizeUpgrade",
-            finalize,
-            "Raise the format version; no node can go back afterwards",
-        )
-        .takes::<FinalizeUpgradeRequest>()
-        .extension(),
-    ]
 }
 
 async fn upgrade_status(admin: &Admin, _: &AdminCall) -> AdminResult {

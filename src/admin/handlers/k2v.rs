@@ -43,12 +43,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 }
 
 async fn bucket_totals(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
+    let bucket = super::bucket::by_id(admin, call)?;
     json(&admin.data.usage(bucket).await?)
 }
 
 async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
+    let bucket = super::bucket::by_id(admin, call)?;
     let after = call.parameter("after").map(str::to_owned);
     let partitions = admin.data.conflicts(bucket, after).await?;
     // Only a list without `next` marks the end. The list after a full one may be empty.
@@ -57,7 +57,7 @@ async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
 }
 
 async fn largest_partitions(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
+    let bucket = super::bucket::by_id(admin, call)?;
     let scan = call.parameter("scan").map_or(Some(PARTITIONS_SCANNED_MAX), |text| text.parse().ok());
     let scan = scan.filter(|scan| (1..=PARTITIONS_SCANNED_MAX).contains(scan));
     let scan = scan.ok_or(AdminError::Field { field: "scan", expected: "a number from 1 to 1000000" })?;

@@ -25,13 +25,6 @@ use troupe_quorum::message::transaction::OutcomePool;
 const NAME_DEFAULT: &str = "Unnamed key";
 const NAME_IMPORTED: &str = "Imported key";
 
-/// Whether the response includes the key's secret.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SecretVisibility {
-    Included,
-    Omitted,
-}
-
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get::<Vec<ListKeysResponseItem>>("ListKeys", list, "All access keys").paged(),
@@ -59,6 +52,14 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post::<()>("RevokeCredentials", revoke, "Revoke the temporary credentials of one prefix")
             .takes::<RevokeCredentialsRequest>()
             .extension(),
+        Endpoint::post::<GetBucketInfoResponse>("AllowBucketKey", allow, "Allow a key to use a bucket")
+            .takes::<BucketKeyPermChangeRequest>(),
+        Endpoint::post::<GetBucketInfoResponse>(
+            "DenyBucketKey",
+            deny,
+            "Revoke permissions of a key on a bucket",
+        )
+        .takes::<BucketKeyPermChangeRequest>(),
     ]
 }
 
@@ -75,7 +76,7 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
-    let item = |key| info(&snapshot, key, SecretVisibility::Omitted, call.now);
+    let item = |key| info(&snapshot, key, call.now);
     json(&page(&snapshot, call)?.into_iter().map(item).collect::<Vec<_>>())
 }
 
@@ -84,8 +85,7 @@ fn page<'s>(snapshot: &'s ControlSnapshot, call: &AdminCall) -> Result<Vec<&'s A
 }
 
 async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let secret =
-        if call.flag("showSecretKey")? { SecretVisibility::Included } else { SecretVisibility::Omitted };
+    let shows_secret = call.flag("showSecretKey")?;
     let snapshot = admin.control.snapshot();
     let key = match (call.parameter("id"), call.parameter("search")) {
         (Some(id), None) => existing(&snapshot, id)?,
@@ -100,24 +100,31 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     };
     let (stored_bytes, outcome_bytes) =
         if key.limits.stored_bytes.is_some() { count().await } else { (None, None) };
-    json(&GetKeyInfoResponse { stored_bytes, outcome_bytes, ..info(&snapshot, key, secret, call.now) })
+    let secret_access_key = shows_secret.then(|| key.secret.reveal().to_owned());
+    json(&GetKeyInfoResponse {
+        secret_access_key,
+        stored_bytes,
+        outcome_bytes,
+        ..info(&snapshot, key, call.now)
+    })
 }
 
 async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateKeyRequestBody = call.body_or_default()?;
     let id = KeyId::from_random(rand::random());
     call.audit.note("id", id.to_string());
-    let may = |permissions: Option<KeyPerm>| permissions.is_some_and(|p| p.create_bucket);
+    let secret = SecretKey::from_random(rand::random());
+    let secret_access_key = Some(secret.reveal().to_owned());
     let command = Command::CreateKey {
         id,
-        secret: SecretKey::from_random(rand::random()),
+        secret,
         name: name_or(asked.name, NAME_DEFAULT)?,
         expires_ms: expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten(),
-        may_create_buckets: may(asked.allow) && !may(asked.deny),
+        may_create_buckets: names_creation(asked.allow) && !names_creation(asked.deny),
         limits: Limits::default().with(asked.limits.unwrap_or_default().into()),
     };
     call.change(admin, command).await?;
-    info_by_id(admin, id, SecretVisibility::Included, call.now)
+    json(&GetKeyInfoResponse { secret_access_key, ..info_by_id(admin, id, call.now)? })
 }
 
 async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -140,14 +147,13 @@ async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
         limits: Limits::default(),
     };
     call.change(admin, command).await?;
-    info_by_id(admin, id, SecretVisibility::Omitted, call.now)
+    json(&info_by_id(admin, id, call.now)?)
 }
 
 async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let asked: UpdateKeyRequestBody = call.body()?;
-    let names = |permissions: Option<KeyPerm>| permissions.is_some_and(|p| p.create_bucket);
-    let may_create_buckets = match (names(asked.allow), names(asked.deny)) {
+    let may_create_buckets = match (names_creation(asked.allow), names_creation(asked.deny)) {
         (true, true) => return Err(AdminError::OneOf("`allow` and `deny`")),
         (true, false) => Some(true),
         (false, true) => Some(false),
@@ -157,7 +163,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     let limits = asked.limits.unwrap_or_default().into();
     call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits }).await?;
-    info_by_id(admin, id, SecretVisibility::Omitted, call.now)
+    json(&info_by_id(admin, id, call.now)?)
 }
 
 async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -184,6 +190,10 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
     json(&())
 }
 
+fn names_creation(permissions: Option<KeyPerm>) -> bool {
+    permissions.is_some_and(|p| p.create_bucket)
+}
+
 /// Garage's tools send an empty name for a key that has none.
 fn name_or(name: Option<String>, default: &str) -> Result<FreeText, AdminError> {
     Ok(name.filter(|name| !name.is_empty()).unwrap_or_else(|| default.to_owned()).parse()?)
@@ -194,29 +204,19 @@ fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'s AccessKey
     snapshot.key(id).ok_or_else(|| AdminError::NoKeyFound(id.to_owned()))
 }
 
-fn info_by_id(admin: &Admin, id: KeyId, secret: SecretVisibility, now: WallMs) -> AdminResult {
+fn info_by_id(admin: &Admin, id: KeyId, now: WallMs) -> Result<GetKeyInfoResponse, AdminError> {
     let snapshot = admin.control.snapshot();
-    let key = snapshot.key_by_id(id).ok_or_else(|| AdminError::NoKeyFound(id.to_string()))?;
-    json(&info(&snapshot, key, secret, now))
+    Ok(info(&snapshot, existing(&snapshot, id.as_str())?, now))
 }
 
-fn info(
-    snapshot: &ControlSnapshot,
-    key: &AccessKey,
-    secret: SecretVisibility,
-    now: WallMs,
-) -> GetKeyInfoResponse {
+/// Describes a key without its secret.
+fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoResponse {
     let named = key.local_aliases().map(|(_, bucket)| bucket);
     let ids: BTreeSet<_> = key.buckets().chain(named).collect();
     let bucket = |bucket: &Bucket| KeyInfoBucketResponse {
         id: bucket.id.to_string(),
         global_aliases: bucket.global_aliases.iter().map(Alias::to_string).collect(),
-        local_aliases: bucket
-            .local_aliases
-            .iter()
-            .filter(|(owner, _)| *owner == key.id)
-            .map(|(_, alias)| alias.to_string())
-            .collect(),
+        local_aliases: bucket::local_aliases(bucket, key.id),
         permissions: key.permissions(bucket.id).into(),
         read_prefix: key.prefixes(bucket.id).read.as_ref().map(|prefix| prefix.as_str().to_owned()),
         write_prefix: key.prefixes(bucket.id).write.as_ref().map(|prefix| prefix.as_str().to_owned()),
@@ -227,7 +227,7 @@ fn info(
         name: key.name.to_string(),
         expiration: key.expires_ms.map(rfc3339),
         expired: key.is_expired(now.0),
-        secret_access_key: (secret == SecretVisibility::Included).then(|| key.secret.reveal().to_owned()),
+        secret_access_key: None,
         permissions: KeyPerm { create_bucket: key.may_create_buckets },
         buckets: ids.into_iter().filter_map(|id| snapshot.bucket(id)).map(bucket).collect(),
         limits: (key.limits != Limits::default()).then(|| key.limits.into()),
@@ -235,19 +235,6 @@ fn info(
         outcome_bytes: None,
         all_revoked_up_to: key.revoked_up_to_ms.map(rfc3339),
     }
-}
-
-pub(super) fn permission_endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::post::<GetBucketInfoResponse>("AllowBucketKey", allow, "Allow a key to use a bucket")
-            .takes::<BucketKeyPermChangeRequest>(),
-        Endpoint::post::<GetBucketInfoResponse>(
-            "DenyBucketKey",
-            deny,
-            "Revoke permissions of a key on a bucket",
-        )
-        .takes::<BucketKeyPermChangeRequest>(),
-    ]
 }
 
 async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {

@@ -87,8 +87,7 @@ async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
     };
     let version = |version: &LayoutVersion| {
         let removed = roles_before(version).filter(|node| !version.roles.contains_key(node));
-        let storage_nodes =
-            version.roles.values().filter(|role| role.capacity_bytes.is_some()).count() as u64;
+        let storage_nodes = version.storage_nodes().len() as u64;
         ClusterLayoutVersion {
             version: version.number,
             status: match version.number {
@@ -312,13 +311,13 @@ fn change_of(node: NodeId, change: &StagedRole) -> Option<NodeRoleChange> {
     let action = match change {
         StagedRole::Unchanged => return None,
         StagedRole::Remove => NodeRoleAction::Remove { remove: true },
-        StagedRole::Assign(role) => NodeRoleAction::Assign(NodeAssignedRole {
-            zone: role.zone.clone(),
-            tags: role.tags.clone(),
-            capacity: role.capacity_bytes,
-        }),
+        StagedRole::Assign(role) => NodeRoleAction::Assign(assigned(role)),
     };
     Some(NodeRoleChange { id: node.to_string(), action })
+}
+
+pub(super) fn assigned(role: &NodeRole) -> NodeAssignedRole {
+    NodeAssignedRole { zone: role.zone.clone(), tags: role.tags.clone(), capacity: role.capacity_bytes }
 }
 
 /// The number of copies and the failures that reads and writes tolerate, before and after the change.
@@ -340,7 +339,7 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
         let has = version.assignment.shards_on(node);
         (had != has).then(|| format!("Node {node}: {had} shards before, {has} afterwards."))
     });
-    let storage = version.roles.values().filter(|role| role.capacity_bytes.is_some()).count();
+    let storage = version.storage_nodes().len();
     let mut lines = vec![
         format!(
             "Version {}: {SHARD_COUNT} shards, each on {copies} of {storage} storage node(s).",
@@ -369,14 +368,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// no writes in that version until some of them return.
 fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
     let peers = admin.node.peers();
-    let is_up = |node: &NodeId| is_up(admin, &peers, *node);
-    let storage = version.roles.iter().filter(|(_, role)| role.capacity_bytes.is_some());
-    let down = storage.filter(|(node, _)| !is_up(node)).map(|(node, _)| {
+    let is_up = |node: &NodeId| liveness(admin, &peers, *node).is_up();
+    let storage = version.storage_nodes();
+    let down = storage.iter().filter(|node| !is_up(node)).map(|node| {
         let peer = peers.get(node);
         DownNode {
             id: node.to_string(),
             hostname: peer.and_then(|peer| peer.hostname.clone()),
-            state: peer.map_or(PeerLiveness::Down, |peer| peer.state).word().to_owned(),
+            state: liveness(admin, &peers, *node).word().to_owned(),
             state_secs: peer.and_then(|peer| peer.since_s),
             stored_partitions: version.assignment.shards_on(*node) as u64,
         }
@@ -393,23 +392,23 @@ fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
 fn leaving(admin: &Admin, before: &LayoutVersion, after: &LayoutVersion) -> Vec<NodeId> {
     let peers = admin.node.peers();
     let leaving = before.roles.keys().filter(|node| !after.roles.contains_key(node));
-    leaving.filter(|node| !is_up(admin, &peers, **node)).copied().collect()
+    leaving.filter(|node| !liveness(admin, &peers, **node).is_up()).copied().collect()
 }
 
-fn is_up(admin: &Admin, peers: &BTreeMap<NodeId, PeerInfo>, node: NodeId) -> bool {
-    node == admin.identity.node || peers.get(&node).is_some_and(|peer| peer.state.is_up())
+fn liveness(admin: &Admin, peers: &BTreeMap<NodeId, PeerInfo>, node: NodeId) -> PeerLiveness {
+    match node == admin.identity.node {
+        true => PeerLiveness::Up,
+        false => peers.get(&node).map_or(PeerLiveness::Down, |peer| peer.state),
+    }
 }
 
 /// Those of `nodes` that are down. A node that others can reach is not down, even if this node has no connection to it.
 /// Waits the few seconds that membership needs to agree on a node that has just stopped.
-pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
+async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
     let began = Instant::now();
     loop {
         let peers = admin.node.peers();
-        let state = |node: &NodeId| match *node == admin.identity.node {
-            true => PeerLiveness::Up,
-            false => peers.get(node).map_or(PeerLiveness::Down, |peer| peer.state),
-        };
+        let state = |node: &NodeId| liveness(admin, &peers, *node);
         let is_open = nodes.iter().any(|node| state(node) == PeerLiveness::NotConnected);
         if !is_open || began.elapsed() >= VERDICT_TIMEOUT {
             return nodes.iter().filter(|node| state(node) == PeerLiveness::Down).copied().collect();
@@ -422,7 +421,7 @@ pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
 const LOW_SHARD_BYTES: u64 = 1000;
 
 /// The statistics of `version`, which follows `before`.
-pub(super) fn of(before: &LayoutVersion, version: &LayoutVersion) -> ComputationStat {
+fn of(before: &LayoutVersion, version: &LayoutVersion) -> ComputationStat {
     let partition_size = shard_bytes(version);
     let mut members: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for node in version.storage_nodes() {

@@ -11,11 +11,8 @@ mod local;
 mod node;
 mod token;
 
-use super::Admin;
 use super::access::Audience;
-use super::call::{AdminCall, json};
 use super::endpoint::{BINARY_MEDIA_TYPE, Endpoint, READ_ITEMS, RequestBody, SuccessResponse, WRITE_ITEMS};
-use super::error::AdminResult;
 use super::model::ErrorBody;
 use actix_web::http::Method;
 use schemars::SchemaGenerator;
@@ -54,34 +51,19 @@ pub fn is_scope(name: &str) -> bool {
 
 fn endpoints() -> Vec<Endpoint> {
     let subjects = [
-        bucket::alias_endpoints,
         backup::endpoints,
         bucket::endpoints,
         cluster::endpoints,
-        token::console_endpoints,
         garage::endpoints,
         k2v::endpoints,
         key::endpoints,
         layout::endpoints,
         local::endpoints,
         node::endpoints,
-        key::permission_endpoints,
         token::endpoints,
-        cluster::upgrade_endpoints,
-        description,
         not_offered,
     ];
     subjects.iter().flat_map(|endpoints| endpoints()).collect()
-}
-
-/// The call that describes all calls.
-fn description() -> Vec<Endpoint> {
-    async fn describe(_: &Admin, _: &AdminCall) -> AdminResult {
-        json(&document(&ENDPOINTS))
-    }
-    vec![
-        Endpoint::get::<Value>("OpenApi", describe, "This description").at("/openapi.json", Audience::Public),
-    ]
 }
 
 /// Garage's calls for S3.

@@ -27,6 +27,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get::<()>("Metrics", metrics, "The node's numbers, for Prometheus")
             .at("/metrics", Audience::Scrapers)
             .responds(SuccessResponse::Text),
+        Endpoint::get::<Value>("OpenApi", description, "This description").at("/openapi.json", Audience::Public),
         Endpoint::get::<Value>("K2vOpenApi", k2v_description, "The description of the K2V API")
             .at("/k2v-openapi.json", Audience::Public),
         Endpoint::post::<AcceptDataLossResponse>(
@@ -45,14 +46,18 @@ async fn health(admin: &Admin, _: &AdminCall) -> AdminResult {
     let served = health.partitions_quorum;
     let all = health.partitions;
     let text = format!("{status}: {served} of {all} shards can be read and written\n");
-    let mut answer = if served == all { HttpResponse::Ok() } else { HttpResponse::ServiceUnavailable() };
+    probed(served == all, text)
+}
+
+fn probed(is_ok: bool, text: String) -> AdminResult {
+    let mut answer = if is_ok { HttpResponse::Ok() } else { HttpResponse::ServiceUnavailable() };
     Ok(answer.content_type(ContentType::plaintext()).body(text))
 }
 
 /// For orchestrators: 200 if the process responds. It does not check whether the node can serve, because a restart
 /// would not help with that.
 async fn live(_: &Admin, _: &AdminCall) -> AdminResult {
-    Ok(HttpResponse::Ok().content_type(ContentType::plaintext()).body("live\n"))
+    probed(true, "live\n".to_owned())
 }
 
 /// For load balancers and orchestrators: 200 while a read and a write through this node would succeed (with `readOnly`,
@@ -63,11 +68,10 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
     } else {
         health::of(admin).await.not_ready
     };
-    let (mut answer, text) = match not_ready.or_else(|| health::not_caught_up(admin)) {
-        None => (HttpResponse::Ok(), "ready\n".to_owned()),
-        Some(reason) => (HttpResponse::ServiceUnavailable(), format!("not ready: {reason}\n")),
-    };
-    Ok(answer.content_type(ContentType::plaintext()).body(text))
+    match not_ready.or_else(|| health::not_caught_up(admin)) {
+        None => probed(true, "ready\n".to_owned()),
+        Some(reason) => probed(false, format!("not ready: {reason}\n")),
+    }
 }
 
 /// Metrics in Prometheus' text format. Cluster metrics reflect this node's view and have Garage's names.
@@ -114,6 +118,10 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     admin.identity.program.write(&mut out);
     admin.node.write_metrics(&mut out);
     Ok(HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(out.into_text()))
+}
+
+async fn description(_: &Admin, _: &AdminCall) -> AdminResult {
+    json(&super::document(&super::ENDPOINTS))
 }
 
 async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {

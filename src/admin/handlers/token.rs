@@ -8,9 +8,8 @@ use crate::model::{
     CreateAdminTokenResponse, CreateConsoleLinkResponse, GetAdminTokenInfoResponse,
     UpdateAdminTokenRequestBody,
 };
+use crate::tickets::random_secret;
 use crate::{Admin, search};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
 use troupe_base::clock::{WallMs, lease_now};
 use troupe_control::{AdminToken, AdminTokenId, Command, FreeText};
@@ -43,6 +42,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post::<()>("DeleteAdminToken", delete, "Delete a token")
             .by_id()
             .accepts("withDescendants", "`true` to also delete the tokens that it created, and theirs"),
+        Endpoint::post::<CreateConsoleLinkResponse>(
+            "CreateConsoleLink",
+            create_link,
+            "A link that signs one browser in to this node's console, with the caller's rights",
+        )
+        .extension(),
     ]
 }
 
@@ -78,7 +83,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateAdminTokenRequestBody = call.body_or_default()?;
     let id = AdminTokenId(rand::random());
     call.audit.note("id", id.to_string());
-    let secret_token = format!("{id}.{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
+    let secret_token = format!("{id}.{}", random_secret());
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten();
     let scope = checked_scope(asked.scope)?.unwrap_or_else(|| vec!["*".to_owned()]);
     let command = Command::CreateAdminToken {
@@ -172,19 +177,6 @@ fn info(token: &AdminToken, now: WallMs) -> GetAdminTokenInfoResponse {
         expired: token.is_expired(now.0),
         scope: token.scope.clone(),
     }
-}
-
-// `CreateConsoleLink`.
-
-pub(super) fn console_endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::post::<CreateConsoleLinkResponse>(
-            "CreateConsoleLink",
-            create_link,
-            "A link that signs one browser in to this node's console, with the caller's rights",
-        )
-        .extension(),
-    ]
 }
 
 async fn create_link(admin: &Admin, call: &AdminCall) -> AdminResult {

@@ -22,6 +22,25 @@ pub struct GetClusterLayoutResponse {
     pub staged_parameters: Option<ApiLayoutParameters>,
 }
 
+impl GetClusterLayoutResponse {
+    /// Whether the next version would differ.
+    pub fn has_staged(&self) -> bool {
+        !self.staged_role_changes.is_empty() || self.staged_parameters.is_some()
+    }
+
+    pub fn role(&self, id: &str) -> Option<&LayoutNodeRole> {
+        self.roles.iter().find(|role| role.id == id)
+    }
+
+    /// The role that is staged for a node, or else its current one.
+    pub fn next_role(&self, id: &str) -> Option<NodeAssignedRole> {
+        match self.staged_role_changes.iter().find(|change| change.id == id).map(|change| &change.action) {
+            Some(NodeRoleAction::Assign(role)) => Some(role.clone()),
+            _ => self.role(id).map(Into::into),
+        }
+    }
+}
+
 /// A node's role.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -193,6 +212,12 @@ pub struct NodeAssignedRole {
     /// The capacity in bytes; null for a gateway.
     #[serde(default)]
     pub capacity: Option<u64>,
+}
+
+impl From<&LayoutNodeRole> for NodeAssignedRole {
+    fn from(role: &LayoutNodeRole) -> Self {
+        Self { zone: role.zone.clone(), tags: role.tags.clone(), capacity: role.capacity }
+    }
 }
 
 /// Adds to the staged changes.

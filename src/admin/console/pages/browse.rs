@@ -11,8 +11,9 @@ use crate::console::limits::{CELL_BYTES_MAX, LIST_BYTES_MAX, ROWS_MAX};
 use crate::console::stored_text::{cell, preview};
 use crate::console::visit::Visit;
 use crate::console::widgets::{
-    Column, Tone, badge, checkbox, count, date, empty, field, filter, fit, pager, size, table, when,
+    Column, Tone, badge, checkbox, count, empty, field, filter, fit, pager, size, table, when,
 };
+use crate::dates::rfc3339;
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use maud::{Markup, html};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
@@ -40,8 +41,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let Some(name) = visit.query.get("bucket") else { return choose_bucket(visit).await };
     let bucket = items.bucket(name)?;
     let actions = html! {
-        @if visit.may(&["GetBucketInfo"]) { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "About the bucket" } }
-        @if visit.may(&[WRITE_ITEMS]) { a.button.primary href=(visit.query.url("/item/new", &["bucket", "pk"], &[])) { "New item" } }
+        @if visit.may("GetBucketInfo") { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "About the bucket" } }
+        @if visit.may(WRITE_ITEMS) { a.button.primary href=(visit.query.url("/item/new", &["bucket", "pk"], &[])) { "New item" } }
     };
     let (title, (body, updates)) = match visit.query.get("pk") {
         None => (name, (partitions(visit, bucket).await?, Updates::Periodic)),
@@ -63,7 +64,7 @@ pub(super) fn parents(visit: &Visit<'_>) -> Vec<(String, String)> {
 }
 
 async fn choose_bucket(visit: &Visit<'_>) -> Result<Page, CallFailure> {
-    if !visit.may(&["ListBuckets"]) {
+    if !visit.may("ListBuckets") {
         let form = html! { form.card.stack { (field("Bucket name or id", "bucket", "", "")) button.primary { "Open" } } };
         return Ok(Page::of("Browse", form));
     }
@@ -126,7 +127,7 @@ async fn partition(visit: &Visit<'_>, bucket: BucketId, key: &str) -> Result<(Ma
                 td { @if let Some(job) = JobKey::parse(key) { (queue::label(&job, &href)) } @else { a.key href=(href) { (cell(key)) } } }
                 td.preview {
                     @if item.siblings > 1 { (badge(Tone::Warning, &format!("{} siblings", item.siblings))) " " }
-                    @if let Some(unix_ms) = item.expires { span.badge.neutral { "expires " (when(&date(unix_ms))) } " " }
+                    @if let Some(unix_ms) = item.expires { span.badge.neutral { "expires " (when(&rfc3339(unix_ms))) } " " }
                     @if let Some(bytes) = &item.beginning { (preview(bytes)) } @else { (badge(Tone::Bad, "deleted")) }
                 }
                 td.num.wide { (size(item.bytes as u64)) }

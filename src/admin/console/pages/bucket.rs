@@ -72,17 +72,17 @@ fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
     let id = [("id", bucket.id.as_str())];
     let ApiBucketQuotas { max_size, max_objects } = bucket.quotas;
     html! {
-        @if visit.may(&[READ_ITEMS]) {
+        @if visit.may(READ_ITEMS) {
             a.button.primary href=(url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id))])) { "Browse" }
         }
-        @if visit.may(&["UpdateBucket"]) {
+        @if visit.may("UpdateBucket") {
             (popup(visit, ("Quotas", ""), &url("/bucket/quotas", &id), &html! {
                 (field("Size at most", "size", &max_size.map(exact_size).unwrap_or_default(), "no limit, or 10 GB"))
                 (field("Items at most", "items", &max_objects.map(|max| max.to_string()).unwrap_or_default(), "no limit"))
                 button.primary { "Set the quotas" }
             }))
         }
-        @if visit.may(&["DeleteBucket"]) {
+        @if visit.may("DeleteBucket") {
             (confirmed(visit, ("Delete", "Delete the bucket"), &url("/bucket/delete", &id), &html! {
                 p { "Only an empty bucket can be deleted. Its names become free at once." }
             }))
@@ -97,7 +97,7 @@ pub(super) fn exact_size(bytes: u64) -> String {
 
 fn partition_link(visit: &Visit<'_>, bucket: &GetBucketInfoResponse, key: &str) -> Markup {
     let href = url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id)), ("pk", key)]);
-    html! { @if visit.may(&[READ_ITEMS]) { a.key href=(href) { (cell(key)) } } @else { span.key { (cell(key)) } } }
+    html! { @if visit.may(READ_ITEMS) { a.key href=(href) { (cell(key)) } } @else { span.key { (cell(key)) } } }
 }
 
 async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let actions = html! {
-        @if visit.may(&["CreateBucket"]) {
+        @if visit.may("CreateBucket") {
             (popup(visit, ("New bucket", "primary"), &url("/bucket/create", &[]), &html! {
                 (field("Name", "name", "", "my-app"))
                 button.primary { "Create the bucket" }
@@ -96,7 +96,7 @@ fn row(visit: &Visit<'_>, bucket: &ListBucketsResponseItem, href: &str) -> Marku
             td { a.name href=(href) { (cell(&display_name(&bucket.global_aliases, &bucket.id))) } }
             @if let Some(totals) = bucket.totals {
                 td.num { (size(totals.bytes)) }
-                td.num { @if totals.entries > 0 && visit.may(&[READ_ITEMS]) { a href=(browse) { (count(totals.entries)) } } @else { (count(totals.entries)) } }
+                td.num { @if totals.entries > 0 && visit.may(READ_ITEMS) { a href=(browse) { (count(totals.entries)) } } @else { (count(totals.entries)) } }
                 td.num.wide { (count(totals.partitions)) }
                 td.num.wide { (conflicts(totals.conflicts)) }
             } @else {

@@ -83,7 +83,7 @@ fn section<'n>(
     let (noun, path, lookup) = side.other();
     let action =
         |path, other: &str| visit.query.url(path, &["id"], &[("page", side.path()), ("other", other)]);
-    let may_deny = visit.may(&["DenyBucketKey"]);
+    let may_deny = visit.may("DenyBucketKey");
     let columns = [(noun, ""), ("May", ""), ("Change", "end")];
     let row = |row: &GrantRow<'_>| {
         let ApiBucketKeyPerm { read, write, owner } = row.permissions;
@@ -116,7 +116,7 @@ fn section<'n>(
         section.card {
             div.heading {
                 h2 { "Access" }
-                @if visit.may(&["AllowBucketKey", lookup]) { (popup(visit, ("Grant or restrict", ""), &action("/grant/allow", ""), &form)) }
+                @if visit.may("AllowBucketKey") && visit.may(lookup) { (popup(visit, ("Grant or restrict", ""), &action("/grant/allow", ""), &form)) }
             }
             @if rows.is_empty() {
                 p.hint { @if side == Side::Bucket { "No key may use this bucket." } @else { "This key may use no bucket." } }

@@ -15,8 +15,9 @@ use crate::console::limits::{
 use crate::console::stored_text::{self, ValueFormat};
 use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{
-    Tone, badge, card, confirmed, count, date, empty, field, fit, pager, post_form, size, when,
+    Tone, badge, card, confirmed, count, empty, field, fit, pager, post_form, size, when,
 };
+use crate::dates::rfc3339;
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
@@ -34,7 +35,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
     let (partition, sort_key) = address(visit, READ_ITEMS, query)?;
     let read = async || Ok(visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?);
     let (item, seen) = read_when_changed(visit, (&partition, Some(sort_key.as_str())), read).await?;
-    let is_editing = query.has("edit") && visit.may(&[WRITE_ITEMS]);
+    let is_editing = query.has("edit") && visit.may(WRITE_ITEMS);
     let values = if query.has("whole") {
         value_card(visit, "Value", chosen(visit, &item, "whole")?, LIST_BYTES_MAX)
     } else {
@@ -134,7 +135,7 @@ fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
             p.note.warning {
                 strong { (count(siblings as u64)) " concurrent values. " }
                 "Their writers had not seen each other's writes, so all were kept."
-                @if visit.may(&[WRITE_ITEMS]) { " Merge them into one, starting from any of them." }
+                @if visit.may(WRITE_ITEMS) { " Merge them into one, starting from any of them." }
             }
         }
         (toolbar(visit, item, is_live))
@@ -156,12 +157,12 @@ fn toolbar(visit: &Visit<'_>, item: &ItemView, is_live: bool) -> Markup {
                     }
                 }
             }
-            @if visit.may(&[WRITE_ITEMS]) && is_live {
+            @if visit.may(WRITE_ITEMS) && is_live {
                 (confirmed(visit, ("Delete", "Delete the item"), &query.url("/item/delete", ITEM, &[]), &html! {
                     (etag_field(item.etag))
                     p { "This deletes the values that this page shows. If the item has changed since, nothing is deleted." }
                 }))
-            } @else if visit.may(&[WRITE_ITEMS]) {
+            } @else if visit.may(WRITE_ITEMS) {
                 a.button href=(query.url("/item", ITEM, &[("edit", "new")])) { "Write a value" }
             }
         }
@@ -186,11 +187,11 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
         section.card.value {
             div.heading {
                 h2 { (title) " " small { (size(bytes.len() as u64)) ", " (format.name()) } }
-                @if let Some(unix_ms) = value.expires { span.badge.neutral { "expires " (when(&date(unix_ms))) } }
+                @if let Some(unix_ms) = value.expires { span.badge.neutral { "expires " (when(&rfc3339(unix_ms))) } }
             }
             pre class=(format.name()) tabindex="0" { "\n" (content) }
             div.buttons {
-                @if visit.may(&[WRITE_ITEMS]) { a.button href=(link("/item", "edit")) { @if title == "Value" { "Edit" } @else { "Merge from this" } } }
+                @if visit.may(WRITE_ITEMS) { a.button href=(link("/item", "edit")) { @if title == "Value" { "Edit" } @else { "Merge from this" } } }
                 a.button href=(link("/item/download", "value")) { "Download" }
                 @if next.is_some() && !is_whole { a.button href=(link("/item", "whole")) { "Show all" } }
             }
@@ -247,7 +248,7 @@ fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup
         label { "Value" textarea name="value" rows="8" dir="auto" spellcheck="false" { "\n" (text) } }
         div.pair {
             label { "Written as" select name="encoding" { option value="text" { "text" } option value="hex" selected[is_hex] { "hex" } } }
-            (field("Expires", "expires", &expires.map(date).unwrap_or_default(), "never, or 12h, or 2030-01-31T12:00:00Z"))
+            (field("Expires", "expires", &expires.map(rfc3339).unwrap_or_default(), "never, or 12h, or 2030-01-31T12:00:00Z"))
         }
     }
 }

@@ -50,7 +50,7 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         }
     };
     let actions = html! {
-        @if visit.may(&["CreateKey"]) { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create the key"))) }
+        @if visit.may("CreateKey") { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create the key"))) }
     };
     Ok(Page { actions, ..Page::of("Keys", body) })
 }
@@ -74,11 +74,11 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         (grants)
     };
     let actions = html! {
-        @if visit.may(&["UpdateKey"]) {
+        @if visit.may("UpdateKey") {
             (popup(visit, ("Rename or expire", ""), &url("/key/update", &id), &key_form(&key.name, key.expiration.as_deref().unwrap_or_default(), "Save")))
             (popup(visit, ("Limits", ""), &url("/key/limits", &id), &limits_form(limits)))
         }
-        @if visit.may(&["DeleteKey"]) {
+        @if visit.may("DeleteKey") {
             (confirmed(visit, ("Delete", "Delete the key"), &url("/key/delete", &id), &html! {
                 p { "Its requests are refused from now on, also those under way. This cannot be undone." }
             }))

@@ -13,12 +13,11 @@ use crate::console::widgets::{
 };
 use crate::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutVersionStatus,
-    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse, LayoutNodeRole,
+    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
     LayoutParameterChanges, LocalListWorkersRequest, NodeAssignedRole, NodeResp, NodeRoleAction,
     NodeRoleChange, PreviewClusterLayoutChangesResponse as Preview, UpdateClusterLayoutRequest,
-    WithdrawClusterLayoutRequest,
+    WithdrawClusterLayoutRequest, are_weaker, in_words,
 };
-use crate::model::{are_weaker, in_words};
 use actix_web::http::StatusCode;
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
@@ -32,7 +31,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let layout: GetClusterLayoutResponse = visit.api.get("GetClusterLayout", &[]).await?;
     let status = visit.api.get::<GetClusterStatusResponse>("GetClusterStatus", &[]).await;
     let nodes = status.map(|status| status.nodes).unwrap_or_default();
-    let is_staged = !layout.staged_role_changes.is_empty() || layout.staged_parameters.is_some();
+    let is_staged = layout.has_staged();
     let preview = if is_staged { Some(visit.api.get::<Preview>(PREVIEW, &[]).await) } else { None };
     let next = match &preview {
         Some(Ok(Preview::Success { new_layout, .. })) => Some(new_layout),
@@ -53,7 +52,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     };
     let copies = layout.staged_parameters.as_ref().unwrap_or(&layout.parameters).replication_factor;
     let actions = html! {
-        @if visit.may(&["UpdateClusterLayout"]) {
+        @if visit.may("UpdateClusterLayout") {
             (popup(visit, ("Change copies", ""), &url("/layout/copies", &[]), &html! {
                 (field("Copies of each item", "copies", &copies.to_string(), ""))
                 button.primary { "Stage" }
@@ -86,7 +85,7 @@ fn staged(
             }
             @if is_weaker { p.note.warning { "This protects the data less than the current version does." } }
             div.buttons {
-                @if let (Ok(Preview::Success { down_nodes, unserved_partitions, .. }), true) = (preview, visit.may(&["ApplyClusterLayout"])) {
+                @if let (Ok(Preview::Success { down_nodes, unserved_partitions, .. }), true) = (preview, visit.may("ApplyClusterLayout")) {
                     (post_form(visit, &url("/layout/apply", &[("version", &version)]), &html! {
                         @if !down_nodes.is_empty() {
                             p.note.warning {
@@ -98,7 +97,7 @@ fn staged(
                         button.primary { "Apply version " (version) }
                     }))
                 }
-                @if visit.may(&["RevertClusterLayout"]) {
+                @if visit.may("RevertClusterLayout") {
                     (post_form(visit, &url("/layout/revert", &[]), &html! { button { "Discard the changes" } }))
                 }
             }
@@ -122,14 +121,16 @@ fn roles(
 ) -> Markup {
     let known = nodes.iter().map(|node| &node.id).chain(layout.roles.iter().map(|role| &role.id));
     let ids: BTreeSet<_> = known.chain(layout.staged_role_changes.iter().map(|change| &change.id)).collect();
-    let may_stage = visit.may(&["UpdateClusterLayout"]);
+    let may_stage = visit.may("UpdateClusterLayout");
     let columns = [("Node", ""), ("Role", ""), ("Shards", "wide"), ("Change", "end")];
     let row = |id: &&String| {
-        let role = role_of(layout, id);
+        let role = layout.role(id);
         let node = nodes.iter().find(|node| node.id == **id);
         let change =
             layout.staged_role_changes.iter().find(|change| change.id == **id).map(|change| &change.action);
-        let shards = |layout| role_of(layout, id).and_then(|role| role.stored_partitions).unwrap_or(0);
+        let shards = |layout: &GetClusterLayoutResponse| {
+            layout.role(id).and_then(|role| role.stored_partitions).unwrap_or(0)
+        };
         let now = shards(layout);
         let then = shards(next.unwrap_or(layout));
         html! {
@@ -147,17 +148,13 @@ fn roles(
                     }
                 }
                 td.wide { (count(now)) @if then != now { " → " strong { (count(then)) } } (bar(then, SHARD_COUNT as u64, Tone::Neutral)) }
-                @if may_stage { td.end { (role_form(visit, id, role, change)) } }
+                @if may_stage { td.end { (role_form(visit, id, layout, change.is_some())) } }
             }
         }
     };
     let columns = &columns[..3 + usize::from(may_stage)];
     let link = |from: &str| url("/layout", &[("from", from)]);
     card("Roles", &paged_table(visit, (columns, LIST_BYTES_MAX), &Vec::from_iter(ids), row, link))
-}
-
-fn role_of<'l>(layout: &'l GetClusterLayoutResponse, id: &str) -> Option<&'l LayoutNodeRole> {
-    layout.roles.iter().find(|role| role.id == id)
 }
 
 fn role_words(zone: &str, capacity: Option<u64>, tags: &[String]) -> Markup {
@@ -167,25 +164,18 @@ fn role_words(zone: &str, capacity: Option<u64>, tags: &[String]) -> Markup {
     }
 }
 
-fn role_form(
-    visit: &Visit<'_>,
-    id: &str,
-    role: Option<&LayoutNodeRole>,
-    change: Option<&NodeRoleAction>,
-) -> Markup {
-    let (zone, capacity, tags) = match (change, role) {
-        (Some(NodeRoleAction::Assign(role)), _) => (role.zone.as_str(), role.capacity, role.tags.join(", ")),
-        (_, Some(role)) => (role.zone.as_str(), role.capacity, role.tags.join(", ")),
-        (_, None) => ("", None, String::new()),
-    };
+fn role_form(visit: &Visit<'_>, id: &str, layout: &GetClusterLayoutResponse, is_staged: bool) -> Markup {
+    let role = layout.role(id);
+    let (zone, capacity, tags) =
+        layout.next_role(id).map(|next| (next.zone, next.capacity, next.tags.join(", "))).unwrap_or_default();
     let content = html! {
-        (field("Zone", "zone", zone, "paris"))
+        (field("Zone", "zone", &zone, "paris"))
         (field("Capacity", "capacity", &capacity.map(super::bucket::exact_size).unwrap_or_default(), "500 GB"))
         (checkbox("Gateway: it stores nothing", "gateway", role.is_some() && capacity.is_none()))
         (field("Tags", "tags", &tags, "separated by commas"))
         div.buttons {
             button.primary { "Stage" }
-            @if role.is_some() || change.is_some() {
+            @if role.is_some() || is_staged {
                 button.danger formaction=(url("/layout/remove", &[("node", id)])) { "Stage its removal" }
             }
         }

@@ -6,8 +6,8 @@ use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
 use crate::console::visit::{ALL_NODES, Visit};
 use crate::console::widgets::{
-    Tone, badge, bar, bounded_table, card, count, counted, fit, latency, or_reason, sentence, short_id, size,
-    usage_bar, with_short_ids,
+    Tone, badge, bar, bounded_table, card, count, counted, fit, latency, more, or_reason, sentence, short_id,
+    size, usage_bar, with_short_ids,
 };
 use crate::model::{
     FindingResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest, MultiResponse,
@@ -111,7 +111,7 @@ fn alarms(
     );
     let list = html! {
         ul.alarms { (rows) }
-        @if left_out.is_some() { p.hint { "There are more. " code { "troupe alarms" } " lists them all." } }
+        @if left_out.is_some() { (more("troupe alarms")) }
     };
     Ok(if reporters.is_empty() {
         html! {}
@@ -139,7 +139,7 @@ fn nodes(status: &GetClusterStatusResponse) -> Markup {
                 }
             }
         }
-        @if left_out.is_some() { p.hint { "There are more. " code { "troupe status" } " lists them all." } }
+        @if left_out.is_some() { (more("troupe status")) }
     };
     card("Nodes", &content)
 }

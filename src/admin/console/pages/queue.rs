@@ -4,7 +4,8 @@ use crate::CallFailure;
 use crate::console::limits::JOBS_COUNTED_MAX;
 use crate::console::stored_text::cell;
 use crate::console::visit::Visit;
-use crate::console::widgets::{Tone, badge, count, counted, date, stat, when};
+use crate::console::widgets::{Tone, badge, count, counted, stat, when};
+use crate::dates::rfc3339;
 use crate::endpoint::READ_ITEMS;
 use maud::{Markup, html};
 use troupe_base::cluster_time::cluster_now;
@@ -31,7 +32,7 @@ pub(super) async fn summary(visit: &Visit<'_>, partition: &Partition) -> Result<
     let oldest = jobs.first().filter(|job| state(job) == "due");
     Ok(Some(html! {
         dl.stats {
-            (stat("Due", &number("due"), &html! { @if let Some(job) = oldest { "the oldest " (when(&date(job.due_ms))) } }))
+            (stat("Due", &number("due"), &html! { @if let Some(job) = oldest { "the oldest " (when(&rfc3339(job.due_ms))) } }))
             (stat("Delayed", &number("delayed"), &html! { "not yet due" }))
             (stat("Leased", &number("leased"), &html! { "with a worker" }))
             (stat("Dead", dead.as_deref().unwrap_or("unknown"), &html! { "in the partition under Dead letters" }))
@@ -44,7 +45,7 @@ pub(super) async fn summary(visit: &Visit<'_>, partition: &Partition) -> Result<
 pub(super) fn label(job: &JobKey<'_>, href: &str) -> Markup {
     html! {
         a.key href=(href) { (cell(job.name)) } " " (badge(Tone::Neutral, state(job))) " "
-        small { "due " (when(&date(job.due_ms))) ", " (counted(job.attempts.into(), "attempt")) }
+        small { "due " (when(&rfc3339(job.due_ms))) ", " (counted(job.attempts.into(), "attempt")) }
     }
 }
 
