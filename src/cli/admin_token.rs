@@ -2,7 +2,7 @@ use super::bucket::or_none;
 use super::client::Client;
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
-use super::report::{Report, confirm, fields, table};
+use super::report::{Report, confirm, fields, or_dash, table};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use troupe_admin::is_scope;
@@ -197,7 +197,7 @@ fn described(token: &GetAdminTokenInfoResponse) -> String {
 }
 
 fn id_of(token: &GetAdminTokenInfoResponse) -> String {
-    token.id.clone().unwrap_or_else(|| "-".to_owned())
+    or_dash(token.id.as_ref())
 }
 
 fn expiration_of(token: &GetAdminTokenInfoResponse) -> String {

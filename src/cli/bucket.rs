@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use troupe_admin::model::{
     ApiBucketKeyPerm, ApiBucketQuotas, ApiCorsRule, BucketAliasRequest, BucketKeyPermChangeRequest,
-    CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse, GetKeyInfoResponse,
-    ListBucketsResponseItem, ListLargestPartitionsResponse, UpdateBucketRequestBody,
+    CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse, ListBucketsResponseItem,
+    ListLargestPartitionsResponse, UpdateBucketRequestBody,
 };
 use troupe_config::Bytes;
 
@@ -210,13 +210,9 @@ async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<
     deleted.retain(|bucket| bucket.id == name || bucket.global_aliases.contains(&name));
     let [bucket] = &deleted[..] else { return Err(CliError::WhichDeleted { name, count: deleted.len() }) };
     match client.post("UndeleteBucket", &[("id", &bucket.id), ("globalAlias", alias)], &json!({})).await {
-        Err(ClientError::Refused { status: status @ StatusCode::CONFLICT, message, request_id }) => {
-            Err(ClientError::Refused {
-                status,
-                message: format!("{message}: choose another with --as"),
-                request_id,
-            }
-            .into())
+        Err(ClientError::Refused { status: status @ StatusCode::CONFLICT, mut message, request_id }) => {
+            message += ": choose another with --as";
+            Err(ClientError::Refused { status, message, request_id }.into())
         }
         undeleted => Ok(show(&undeleted?)),
     }
@@ -272,7 +268,7 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
                 Bytes(bucket.outcome_bytes)
             ),
         ),
-        ("Quota of items", or_none(bucket.quotas.max_objects.map(|max| max.to_string()))),
+        ("Quota of items", or_none(bucket.quotas.max_objects)),
         ("Quota of size", or_none(bucket.quotas.max_size.map(|max| format!("{} ({max} bytes)", Bytes(max))))),
         ("CORS rules", bucket.cors_rules.len().to_string()),
     ]);
@@ -294,14 +290,11 @@ fn permissions_of(key: &GetBucketInfoKey) -> String {
 
 async fn alias(client: &Client, args: AliasArgs) -> Result<Report, CliError> {
     let bucket = find_bucket(client, &args.existing).await?;
-    let request = match args.local {
-        None => BucketAliasRequest {
-            bucket_id: bucket.id,
-            global_alias: Some(args.new.clone()),
-            ..BucketAliasRequest::default()
-        },
-        Some(key) => local_alias(bucket.id, find_key(client, &key).await?, args.new.clone()),
+    let key = match args.local {
+        Some(key) => Some(find_key(client, &key).await?.access_key_id),
+        None => None,
     };
+    let request = alias_request(bucket.id, key, &args.new);
     let bucket: GetBucketInfoResponse = client.post("AddBucketAlias", &[], &request).await?;
     Ok(Report::new(&bucket, format!("{} is now a name of bucket {}.", args.new, args.existing)))
 }
@@ -311,31 +304,25 @@ async fn unalias(client: &Client, args: UnaliasArgs) -> Result<Report, CliError>
         None => {
             let bucket: GetBucketInfoResponse =
                 client.get("GetBucketInfo", &[("globalAlias", &args.name)]).await?;
-            BucketAliasRequest {
-                bucket_id: bucket.id,
-                global_alias: Some(args.name.clone()),
-                ..BucketAliasRequest::default()
-            }
+            alias_request(bucket.id, None, &args.name)
         }
         Some(key) => {
             let key = find_key(client, &key).await?;
             let bucket = key.buckets.iter().find(|bucket| bucket.local_aliases.contains(&args.name));
             let no_alias =
                 || CliError::NoLocalAlias { key: key.access_key_id.clone(), alias: args.name.clone() };
-            local_alias(bucket.ok_or_else(no_alias)?.id.clone(), key, args.name.clone())
+            alias_request(bucket.ok_or_else(no_alias)?.id.clone(), Some(key.access_key_id), &args.name)
         }
     };
     let bucket: GetBucketInfoResponse = client.post("RemoveBucketAlias", &[], &request).await?;
     Ok(Report::new(&bucket, format!("{} is no longer a name of a bucket.", args.name)))
 }
 
-fn local_alias(bucket_id: String, key: GetKeyInfoResponse, alias: String) -> BucketAliasRequest {
-    BucketAliasRequest {
-        bucket_id,
-        local_alias: Some(alias),
-        access_key_id: Some(key.access_key_id),
-        global_alias: None,
-    }
+/// The alias is local if there is a key.
+fn alias_request(bucket_id: String, access_key_id: Option<String>, alias: &str) -> BucketAliasRequest {
+    let global_alias = access_key_id.is_none().then(|| alias.to_owned());
+    let local_alias = access_key_id.is_some().then(|| alias.to_owned());
+    BucketAliasRequest { bucket_id, global_alias, local_alias, access_key_id }
 }
 
 async fn change_permissions(
@@ -365,8 +352,8 @@ async fn change_permissions(
     Ok(Report::new(&bucket, format!("Key {access_key_id} now has {now} on bucket {}.", args.bucket)))
 }
 
-pub(super) fn or_none(quota: Option<String>) -> String {
-    quota.unwrap_or_else(|| "none".to_owned())
+pub(super) fn or_none(quota: Option<impl ToString>) -> String {
+    quota.map_or("none".to_owned(), |max| max.to_string())
 }
 
 /// A quota that is not given stays unchanged.

@@ -9,7 +9,6 @@ use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Method, RequestBuilder, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::iter::successors;
@@ -111,18 +110,6 @@ impl Client {
         self.call(Method::POST, call, query, body).await
     }
 
-    /// Makes a JSON call. A `null` body is sent as no body.
-    pub(super) async fn json(
-        &self,
-        call: &str,
-        query: &[(&str, &str)],
-        body: Option<&Value>,
-    ) -> Result<Value, ClientError> {
-        let method = if body.is_some() { Method::POST } else { Method::GET };
-        let body = body.filter(|body| !body.is_null()).map_or_else(Vec::new, |body| body.to_string().into());
-        self.call(method, call, query, body).await
-    }
-
     /// Makes a call whose request and response are binary.
     pub(super) async fn binary(&self, call: &str, body: Vec<u8>) -> Result<Vec<u8>, ClientError> {
         self.send(Method::POST, call, &[], body).await
@@ -133,7 +120,8 @@ impl Client {
         self.exchange(self.probe()).await.map(drop)
     }
 
-    async fn call<T: DeserializeOwned>(
+    /// Makes a call whose response is JSON.
+    pub(super) async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
         call: &str,

@@ -6,7 +6,7 @@ use super::report::Report;
 use clap::Args;
 use troupe_admin::model::CreateConsoleLinkResponse;
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 pub(super) struct ConsoleArgs {
     /// Where the browser reaches this node's admin port, such as `https://node1:3903` [default: --endpoint, or else the
     /// port's own address]
@@ -15,7 +15,7 @@ pub(super) struct ConsoleArgs {
 }
 
 pub(super) async fn run(client: &Client, args: ConsoleArgs) -> Result<Report, CliError> {
-    let (url, link) = link(client, args).await?;
+    let (url, link) = link(client, args.url).await?;
     let minutes = link.expires_in_secs / 60;
     let text = format!("Open this link in a browser. It works once, within {minutes} minutes:\n\n    {url}");
     Ok(Report::new(&link, text).short(url))
@@ -24,10 +24,9 @@ pub(super) async fn run(client: &Client, args: ConsoleArgs) -> Result<Report, Cl
 /// A new link, as a URL and as the node describes it.
 pub(super) async fn link(
     client: &Client,
-    args: ConsoleArgs,
+    url: Option<String>,
 ) -> Result<(String, CreateConsoleLinkResponse), CliError> {
     let link: CreateConsoleLinkResponse = client.post("CreateConsoleLink", &[], &()).await?;
-    let origin =
-        args.url.or_else(|| client.endpoint().map(ToString::to_string)).or_else(|| link.origin.clone());
+    let origin = url.or_else(|| client.endpoint().map(ToString::to_string)).or_else(|| link.origin.clone());
     Ok((format!("{}{}", origin.unwrap_or_default().trim_end_matches('/'), link.path), link))
 }

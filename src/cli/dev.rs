@@ -1,5 +1,5 @@
 use super::client::Client;
-use super::console::{self, ConsoleArgs};
+use super::console;
 use super::error::CliError;
 use super::report::print;
 use crate::logging;
@@ -12,8 +12,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use troupe_admin::Program;
 use troupe_base::whole_file;
-use troupe_config as config;
-use troupe_config::Config;
+use troupe_config::{Config, environment};
 use troupe_node::{Node, reachable};
 
 #[derive(Debug, Args)]
@@ -42,7 +41,7 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
     let unwritable = |source| CliError::WriteFile { path: args.dir.join(CONFIG_FILE), source };
     let file = config_file(&args.dir).map_err(unwritable)?;
     let text = config_text(&args, &file).map_err(unwritable)?;
-    let config = Config::parse(&file, &text, &config::environment())?;
+    let config = Config::parse(&file, &text, &environment())?;
     for notice in &config.notices {
         log::warn!("configuration: {notice}");
     }
@@ -53,7 +52,7 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
         Ok(()) => provision(&config, &node).await,
         Err(source) => Err(unwritable(source)),
     };
-    let link = console::link(&client, ConsoleArgs::default()).await;
+    let link = console::link(&client, None).await;
     let shown = ready.and_then(|credentials| {
         let (link, _) = link?;
         node.serve();

@@ -19,11 +19,11 @@ pub(super) enum CliError {
     #[error(transparent)]
     Backup(#[from] BackupError),
     #[error("{0}")]
-    BadBackups(String),
+    BadBackups(&'static str),
     #[error(transparent)]
     Garage(#[from] GarageError),
     #[error("--garage-token-file: {0}")]
-    GarageTokenFile(#[source] troupe_config::SecretFileError),
+    GarageTokenFile(#[source] SecretFileError),
     #[error(transparent)]
     Import(#[from] ImportError),
     #[error(
@@ -157,32 +157,7 @@ impl CliError {
             | CliError::NoSuchZone(_)
             | CliError::ReadFile { .. }
             | CliError::CorsFile { .. } => 2,
-            CliError::Node(_)
-            | CliError::Backup(_)
-            | CliError::WhichDeleted { .. }
-            | CliError::BadBackups(_)
-            | CliError::Garage(_)
-            | CliError::Import(_)
-            | CliError::Identity(_)
-            | CliError::Provision(_)
-            | CliError::Client(_)
-            | CliError::Declined
-            | CliError::Alarms(_)
-            | CliError::NotServed { .. }
-            | CliError::NotWhole { .. }
-            | CliError::Moving { .. }
-            | CliError::StillFinalizing
-            | CliError::NotConnected { .. }
-            | CliError::NodeRefused { .. }
-            | CliError::NodesDown { .. }
-            | CliError::NotReplaced(_)
-            | CliError::LayoutRefused(_)
-            | CliError::NoSuchNode(_)
-            | CliError::NodeAmbiguous { .. }
-            | CliError::NoLocalAlias { .. }
-            | CliError::WriteFile { .. }
-            | CliError::Input(_)
-            | CliError::Output(_) => 1,
+            _ => 1,
         }
     }
 }

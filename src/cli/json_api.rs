@@ -3,9 +3,9 @@
 use super::client::Client;
 use super::error::CliError;
 use super::report::Report;
-use actix_web::http::Method;
 use clap::Args;
-use serde_json::{Map, Value};
+use reqwest::Method;
+use serde_json::Value;
 use std::io::{self, Read};
 use troupe_admin::json_calls;
 
@@ -36,12 +36,14 @@ pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, Cl
     let given = given.transpose().map_err(CliError::Payload)?.unwrap_or(Value::Null);
     let parameters: Vec<&str> = endpoint.parameters.iter().map(|parameter| parameter.name).collect();
     let (query, body) = split(&parameters, given);
-    let takes_body = endpoint.method != Method::GET;
+    let takes_body = endpoint.method != "GET";
     if !takes_body && !body.is_null() {
         return Err(CliError::NoBody { name, given: body.to_string() });
     }
     let query: Vec<(&str, &str)> = query.iter().map(|(name, value)| (&**name, &**value)).collect();
-    Ok(Report::json(&client.json(&name, &query, takes_body.then_some(&body)).await?))
+    let method = if takes_body { Method::POST } else { Method::GET };
+    let body = if body.is_null() { Vec::new() } else { body.to_string().into() };
+    Ok(Report::json(&client.call::<Value>(method, &name, &query, body).await?))
 }
 
 /// Splits the input into query parameters and a body. The body is the remaining members, or the member `body` if only
@@ -57,11 +59,7 @@ fn split(parameters: &[&str], given: Value) -> (Vec<(String, String)>, Value) {
         }
     }
     let body = if members.len() == 1 { members.remove("body") } else { None };
-    (query, body.unwrap_or_else(|| whole(members)))
-}
-
-fn whole(members: Map<String, Value>) -> Value {
-    if members.is_empty() { Value::Null } else { Value::Object(members) }
+    (query, body.unwrap_or(if members.is_empty() { Value::Null } else { Value::Object(members) }))
 }
 
 fn hint(name: &str) -> String {

@@ -247,9 +247,9 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         ("Expiration", key.expiration.clone().unwrap_or_else(|| "never".to_owned())),
         ("Expired", yes(key.expired)),
         ("Can create buckets", yes(key.permissions.create_bucket)),
-        ("Max requests/s", or_none(limits.requests_per_second.map(|max| max.to_string()))),
-        ("Max bytes/s", or_none(limits.bytes_per_second.map(|max| Bytes(max.get()).to_string()))),
-        ("Max stored bytes", or_none(limits.stored_bytes.map(|max| Bytes(max.get()).to_string())) + &used),
+        ("Max requests/s", or_none(limits.requests_per_second)),
+        ("Max bytes/s", or_none(limits.bytes_per_second.map(|max| Bytes(max.get())))),
+        ("Max stored bytes", or_none(limits.stored_bytes.map(|max| Bytes(max.get()))) + &used),
     ]);
     let mut text = format!("==== ACCESS KEY INFORMATION ====\n{head}\n\n==== BUCKETS FOR THIS KEY ====\n");
     let rows = key.buckets.iter().map(|bucket| {
@@ -371,7 +371,7 @@ pub(super) struct DelegateArgs {
 }
 
 /// The text form sets the variables that clients read. The short form is `id:secret:token`.
-pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
+async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
     let key = with_secret(client, &args.scope.key).await?;
     let id = &key.access_key_id;
     let cannot = |reason| CliError::CannotDelegate { key: id.clone(), reason };

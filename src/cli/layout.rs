@@ -3,7 +3,7 @@ use super::each_node::short;
 use super::error::CliError;
 use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
 use super::replace::{self, ReplaceArgs};
-use super::report::{Report, confirm, table};
+use super::report::{Report, confirm, or_dash, table};
 use super::status::capacity;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
@@ -14,10 +14,10 @@ use troupe_admin::model::{
     GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
     LayoutParameterChanges, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
     PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
+    are_weaker, in_words, leaders_in_words,
 };
-use troupe_admin::model::{are_weaker, in_words, leaders_in_words};
-use troupe_config::Bytes;
-use troupe_config::duration;
+use troupe_config::{Bytes, duration};
+use troupe_control::layout::LayoutParameters;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LayoutCommand {
@@ -146,17 +146,7 @@ fn next_role(
     id: &str,
     args: &AssignArgs,
 ) -> Result<NodeAssignedRole, CliError> {
-    let staged = layout.staged_role_changes.iter().find(|change| change.id == id);
-    let staged = staged.and_then(|change| match &change.action {
-        NodeRoleAction::Assign(role) => Some(role.clone()),
-        NodeRoleAction::Remove { .. } => None,
-    });
-    let current = layout.roles.iter().find(|role| role.id == id).map(|role| NodeAssignedRole {
-        zone: role.zone.clone(),
-        tags: role.tags.clone(),
-        capacity: role.capacity,
-    });
-    let before = staged.or(current);
+    let before = layout.next_role(id);
     let no_role = || CliError::NoRoleYet(short(id));
     let zone = args.zone.clone().or_else(|| before.as_ref().map(|role| role.zone.clone()));
     let capacity = match (args.gateway, args.capacity) {
@@ -173,7 +163,7 @@ fn next_role(
 
 async fn stage(client: &Client, changes: UpdateClusterLayoutRequest) -> Result<Report, CliError> {
     let layout: GetClusterLayoutResponse = client.post("UpdateClusterLayout", &[], &changes).await?;
-    if layout.staged_role_changes.is_empty() && layout.staged_parameters.is_none() {
+    if !layout.has_staged() {
         return Ok(Report::new(&layout, "Nothing is staged: the layout is already as requested."));
     }
     let next = layout.version.saturating_add(1);
@@ -189,7 +179,7 @@ async fn show(client: &Client) -> Result<Report, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let head = ["ID", "Tags", "Zone", "Capacity", "Shards", "State"];
     let rows = layout.roles.iter().map(|role| {
-        let shards = role.stored_partitions.map_or("-".to_owned(), |shards| shards.to_string());
+        let shards = or_dash(role.stored_partitions);
         let capacity = capacity(role.capacity);
         vec![
             role.id.clone(),
@@ -206,7 +196,7 @@ async fn show(client: &Client) -> Result<Report, CliError> {
         false => table(&head, rows),
     };
     text += &format!("\n\n{}\n", described(&layout.parameters));
-    if layout.staged_role_changes.is_empty() && layout.staged_parameters.is_none() {
+    if !layout.has_staged() {
         return Ok(Report::new(&layout, text));
     }
     let next = layout.version.saturating_add(1);
@@ -370,7 +360,7 @@ pub(super) struct ConfigArgs {
     yes: bool,
 }
 
-pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, CliError> {
+async fn config(client: &Client, args: ConfigArgs) -> Result<Report, CliError> {
     let changes = LayoutParameterChanges {
         zone_redundancy: args.redundancy.as_deref().map(read_redundancy).transpose()?,
         replication_factor: args.replication_factor,
@@ -383,10 +373,8 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
     if let Some(zone) = changes.leader_zones.iter().flatten().find(|zone| !has_zone(&layout, zone)) {
         return Err(CliError::NoSuchZone(zone.clone()));
     }
-    let before = layout.parameters.clone().into();
-    let staged =
-        troupe_control::layout::LayoutParameters::from(layout.staged_parameters.unwrap_or(layout.parameters));
-    let after = staged.changed(changes.clone().into());
+    let before = LayoutParameters::from(layout.parameters);
+    let after = layout.staged_parameters.map_or(before.clone(), Into::into).changed(changes.clone().into());
     // Before the first version there is nothing to lose.
     if layout.version > 0 && are_weaker(&before, &after) {
         let question = format!(
@@ -418,7 +406,7 @@ fn has_zone(layout: &GetClusterLayoutResponse, zone: &str) -> bool {
 }
 
 /// The parameters in one line.
-pub(super) fn described(parameters: &ApiLayoutParameters) -> String {
+fn described(parameters: &ApiLayoutParameters) -> String {
     let zones = match parameters.zone_redundancy {
         ApiZoneRedundancy::Maximum => "as many zones as there are".to_owned(),
         ApiZoneRedundancy::AtLeast(zones) => format!("at least {zones} zone(s)"),

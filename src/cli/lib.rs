@@ -35,7 +35,7 @@ mod top;
 mod upgrade;
 mod worker;
 
-use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
+use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
 use clap_complete::Shell;
 use client::Client;
 use error::CliError;
@@ -85,7 +85,11 @@ enum Command {
     /// Show the traffic of the last hour, and the last refused and slow requests with their reasons
     Activity,
     /// Show the statistics of the cluster and its nodes
-    Stats(status::StatsArgs),
+    Stats {
+        /// Include every node
+        #[arg(short, long)]
+        all_nodes: bool,
+    },
     /// Show how many nodes are up and how many shards are served; fails if the cluster is unavailable
     Health,
     /// Succeed if the node runs and its cluster serves requests; for container engines
@@ -125,9 +129,17 @@ enum Command {
     /// Make any call of the admin API, with JSON
     JsonApi(json_api::JsonApiArgs),
     /// Print the completions of a shell: `troupe completions bash > ~/.local/share/bash-completion/completions/troupe`
-    Completions(CompletionsArgs),
+    Completions {
+        /// The shell
+        #[arg(value_enum)]
+        shell: Shell,
+    },
     /// Write the man pages into a folder: `troupe man ~/.local/share/man/man1`
-    Man(ManArgs),
+    Man {
+        /// The folder; created if it does not exist
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
 }
 
 /// The definitions of all arguments. The configuration file can also be given after any command, with `-c` where that
@@ -228,9 +240,9 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Status => status::status(&client()?).await,
         Command::Health => node::show(&client()?).await,
         Command::Healthcheck(args) => node::healthcheck(&client()?, &args).await,
-        Command::Stats(args) => status::stats(&client()?, &args).await,
+        Command::Stats { all_nodes } => status::stats(&client()?, all_nodes).await,
         Command::Worker(command) => worker::run(&client()?, command).await,
-        Command::Meta(meta::MetaCommand::Snapshot(args)) => meta::snapshot(&client()?, &args).await,
+        Command::Meta(meta::MetaCommand::Snapshot { all }) => meta::snapshot(&client()?, all).await,
         Command::Meta(meta::MetaCommand::NewCluster { yes }) => {
             meta::new_cluster(&load_as_owner()?, yes).await
         }
@@ -243,41 +255,26 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Key(command) => key::run(&client()?, command, load().ok().as_ref()).await,
         Command::AdminToken(command) => admin_token::run(&client()?, command).await,
         Command::JsonApi(args) => json_api::run(&client()?, args).await,
-        Command::Completions(args) => Ok(completions(&args, definitions())),
-        Command::Man(args) => man(&args, definitions()),
+        Command::Completions { shell } => Ok(completions(shell)),
+        Command::Man { folder } => man(folder),
     };
     report?.print(cli.output, cli.quiet)
 }
 
 // Shell completions and man pages, generated from the same definitions as `--help`.
 
-#[derive(Debug, Args)]
-struct CompletionsArgs {
-    /// The shell
-    #[arg(value_enum)]
-    shell: Shell,
-}
-
-/// Generates the completion script for a shell.
-fn completions(args: &CompletionsArgs, mut command: clap::Command) -> Report {
+fn completions(shell: Shell) -> Report {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut command, "troupe", &mut script);
+    clap_complete::generate(shell, &mut definitions(), "troupe", &mut script);
     Report::done(String::from_utf8_lossy(&script).into_owned())
 }
 
-#[derive(Debug, Args)]
-struct ManArgs {
-    /// The folder; created if it does not exist
-    #[arg(value_name = "DIR")]
-    folder: PathBuf,
-}
-
 /// Writes a page for each command.
-fn man(args: &ManArgs, command: clap::Command) -> Result<Report, CliError> {
-    let written =
-        std::fs::create_dir_all(&args.folder).and_then(|()| clap_mangen::generate_to(command, &args.folder));
-    written.map_err(|source| CliError::WriteFile { path: args.folder.clone(), source })?;
-    Ok(Report::done(format!("The pages are in {}: `man troupe`.", args.folder.display())))
+fn man(path: PathBuf) -> Result<Report, CliError> {
+    match std::fs::create_dir_all(&path).and_then(|()| clap_mangen::generate_to(definitions(), &path)) {
+        Ok(()) => Ok(Report::done(format!("The pages are in {}: `man troupe`.", path.display()))),
+        Err(source) => Err(CliError::WriteFile { path, source }),
+    }
 }
 
 #[cfg(test)]

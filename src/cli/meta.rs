@@ -2,8 +2,8 @@ use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, confirm, table};
-use clap::{Args, Subcommand};
-use serde_json::json;
+use clap::Subcommand;
+use serde_json::{Value, json};
 use troupe_admin::model::MultiResponse;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Config;
@@ -20,7 +20,11 @@ pub(super) enum MetaCommand {
     ///
     /// It holds what this node has stored. In a cluster that may lack acknowledged writes, above all after the node was
     /// down, and it lacks the shards of other nodes. `troupe backup` backs up a whole cluster.
-    Snapshot(SnapshotArgs),
+    Snapshot {
+        /// Take a snapshot on every node, each on its own disk
+        #[arg(short, long)]
+        all: bool,
+    },
     /// Turn the data of this stopped node, or of a snapshot, into a new cluster
     ///
     /// Use it when the majority of a cluster is permanently lost, or to experiment on a copy. Buckets, keys and grants
@@ -32,17 +36,9 @@ pub(super) enum MetaCommand {
     },
 }
 
-#[derive(Debug, Args)]
-pub(super) struct SnapshotArgs {
-    /// Take a snapshot on every node, each on its own disk
-    #[arg(short, long)]
-    all: bool,
-}
-
-pub(super) async fn snapshot(client: &Client, args: &SnapshotArgs) -> Result<Report, CliError> {
-    let answers: MultiResponse<String> =
-        client.post("CreateMetadataSnapshot", &[nodes(args.all)], &()).await?;
-    let health = client.json("GetClusterHealth", &[], None).await;
+pub(super) async fn snapshot(client: &Client, all: bool) -> Result<Report, CliError> {
+    let answers: MultiResponse<String> = client.post("CreateMetadataSnapshot", &[nodes(all)], &()).await?;
+    let health = client.get::<Value>("GetClusterHealth", &[]).await;
     if !health.is_ok_and(|health| health["knownNodes"] == 1) {
         eprintln!("{INCOMPLETE}");
     }

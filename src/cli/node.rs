@@ -25,22 +25,19 @@ pub(super) enum NodeCommand {
     /// Print this node's id and address; works whether or not it is running
     Id,
     /// Connect to another node, and stay connected
-    Connect(NodeConnectArgs),
-}
-
-#[derive(Debug, Args)]
-pub(super) struct NodeConnectArgs {
-    /// The other node, as `troupe node id` prints it there: ID@HOST:PORT, or HOST:PORT for any node that knows
-    /// `rpc_secret`
-    #[arg(value_name = "ID@ADDR")]
-    peer: PeerAddr,
+    Connect {
+        /// The other node, as `troupe node id` prints it there: ID@HOST:PORT, or HOST:PORT for any node that knows
+        /// `rpc_secret`
+        #[arg(value_name = "ID@ADDR")]
+        peer: PeerAddr,
+    },
 }
 
 pub(super) async fn run(client: &Client, command: &NodeCommand) -> Result<Report, CliError> {
     match command {
         NodeCommand::Init => Err(RemoteError::LocalCommand.into()),
         NodeCommand::Id => id(client).await,
-        NodeCommand::Connect(args) => connect(client, &args.peer).await,
+        NodeCommand::Connect { peer } => connect(client, peer).await,
     }
 }
 

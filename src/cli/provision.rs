@@ -33,12 +33,10 @@ pub(crate) struct Defaults {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProvisionError {
-    /// A single node requires a replication factor of 1.
     #[error(
         "a single node holds one copy of everything: set `replication_factor = 1`, or start without --single-node"
     )]
     ReplicationFactor,
-    /// The current layout assigns shards to other nodes.
     #[error(
         "the layout gives shards to other nodes: a node with such a layout does not start with --single-node"
     )]
@@ -55,7 +53,6 @@ pub(crate) enum ProvisionError {
          its port or use a VPN. The first layout needs one node that is linked with all others"
     )]
     Unlinked(String),
-    /// The control plane refused.
     #[error(transparent)]
     Control(#[from] ControlError),
 }

@@ -65,30 +65,19 @@ buckets and keys, so that a deleted key is valid again. All of it is repaired if
 Use this command only if they will not. It also revokes all temporary credentials, because revocations may be missing.
 End the wait?";
 
-async fn launch(client: &Client, all: bool, repair_type: RepairType) -> Result<Report, CliError> {
-    let takes_time = !matches!(repair_type, RepairType::TrustClock);
-    let body = LocalLaunchRepairOperationRequest { repair_type };
-    let answers: MultiResponse<()> = client.post("LaunchRepairOperation", &[nodes(all)], &body).await?;
-    let done = answers.success.keys().map(|node| format!("Node {} does so.", short(node)));
-    let text =
-        done.chain(takes_time.then(|| "`troupe worker list` shows the progress of a repair.".to_owned()));
-    let text = text.collect::<Vec<_>>().join("\n");
-    Ok(Report::new(&answers, text).failing(failure(&answers.error)))
-}
-
 pub(super) async fn run(client: &Client, args: &RepairArgs) -> Result<Report, CliError> {
-    match args.what {
-        Repair::Tables => launch(client, args.all_nodes, RepairType::Tables).await,
-        Repair::Rebalance => launch(client, args.all_nodes, RepairType::Rebalance).await,
-        Repair::ClearResyncQueue => launch(client, args.all_nodes, RepairType::ClearResyncQueue).await,
-        Repair::Scrub { command } => launch(client, args.all_nodes, RepairType::Scrub(command)).await,
-        Repair::Recount { command } => launch(client, args.all_nodes, RepairType::Recount(command)).await,
-        Repair::Compact { command } => launch(client, args.all_nodes, RepairType::Compact(command)).await,
+    let repair_type = match args.what {
+        Repair::Tables => RepairType::Tables,
+        Repair::Rebalance => RepairType::Rebalance,
+        Repair::ClearResyncQueue => RepairType::ClearResyncQueue,
+        Repair::Scrub { command } => RepairType::Scrub(command),
+        Repair::Recount { command } => RepairType::Recount(command),
+        Repair::Compact { command } => RepairType::Compact(command),
         Repair::TrustClock => {
             confirm(args.yes, CLOCK_WARNING)?;
-            launch(client, args.all_nodes, RepairType::TrustClock).await
+            RepairType::TrustClock
         }
-        Repair::LostData if args.all_nodes => Err(CliError::LostDataOnAll),
+        Repair::LostData if args.all_nodes => return Err(CliError::LostDataOnAll),
         Repair::LostData => {
             confirm(args.yes, DATA_LOSS_WARNING)?;
             let accepted: AcceptDataLossResponse = client.post("AcceptDataLoss", &[], &()).await?;
@@ -96,7 +85,16 @@ pub(super) async fn run(client: &Client, args: &RepairArgs) -> Result<Report, Cl
                 Some(reason) => format!("The wait is over. It was: {reason}."),
                 None => "This node votes in reads already: there was nothing to wait for.".to_owned(),
             };
-            Ok(Report::new(&accepted, text))
+            return Ok(Report::new(&accepted, text));
         }
-    }
+    };
+    let takes_time = !matches!(repair_type, RepairType::TrustClock);
+    let body = LocalLaunchRepairOperationRequest { repair_type };
+    let answers: MultiResponse<()> =
+        client.post("LaunchRepairOperation", &[nodes(args.all_nodes)], &body).await?;
+    let done = answers.success.keys().map(|node| format!("Node {} does so.", short(node)));
+    let text =
+        done.chain(takes_time.then(|| "`troupe worker list` shows the progress of a repair.".to_owned()));
+    let text = text.collect::<Vec<_>>().join("\n");
+    Ok(Report::new(&answers, text).failing(failure(&answers.error)))
 }

@@ -95,6 +95,11 @@ pub(super) fn fields(rows: &[(&str, String)]) -> String {
     trimmed(&table)
 }
 
+/// A cell whose value may be unknown.
+pub(super) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or("-".to_owned(), |value| value.to_string())
+}
+
 /// Escapes what would command a terminal or reverse the text, because other callers chose much of what tables show.
 fn harmless(cell: &str) -> String {
     cell.chars().map(|c| if is_command(c) { c.escape_default().to_string() } else { c.to_string() }).collect()

@@ -1,12 +1,11 @@
 use super::error::CliError;
-use super::provision::{Defaults, ProvisionError, audit, provision_defaults, role_of_disk};
+use super::provision::{
+    Credentials, Defaults, ProvisionError, audit, provision_defaults, role_of_disk, single_node_layout,
+};
 use crate::logging;
-use crate::provision;
-use crate::provision::Credentials;
 use clap::Args;
 use serde_json::json;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use troupe_admin::Program;
@@ -43,25 +42,11 @@ pub(super) struct ServerArgs {
 #[derive(Clone, Debug)]
 struct KeyPair(Option<Credentials>);
 
-impl KeyPair {
-    fn read(text: &str) -> KeyPair {
+impl From<&str> for KeyPair {
+    fn from(text: &str) -> KeyPair {
         KeyPair(cleaned(text).split_once(':').and_then(|(id, secret)| {
             Some(Credentials { id: id.parse().ok()?, secret: secret.parse().ok()? })
         }))
-    }
-
-    fn in_file(path: PathBuf, may_be_open: bool) -> Result<KeyPair, CliError> {
-        let text =
-            Secret::read_file(&path, may_be_open).map_err(|source| CliError::KeyFile { path, source })?;
-        Ok(KeyPair::read(text.reveal()))
-    }
-}
-
-impl FromStr for KeyPair {
-    type Err = std::convert::Infallible;
-
-    fn from_str(text: &str) -> Result<KeyPair, Self::Err> {
-        Ok(KeyPair::read(text))
     }
 }
 
@@ -143,17 +128,16 @@ fn default_key(
     file: Option<PathBuf>,
     may_be_open: bool,
 ) -> Result<Option<Credentials>, CliError> {
-    let in_place = || variable("TROUPE_DEFAULT_KEY").map(|text| KeyPair::read(&text));
-    let in_file = || variable("TROUPE_DEFAULT_KEY_FILE").map(PathBuf::from);
-    let pair = match (argument, file) {
-        (Some(pair), _) => Some(pair),
-        (None, Some(file)) => Some(KeyPair::in_file(file, may_be_open)?),
-        (None, None) => in_place().map_or_else(
-            || in_file().map(|file| KeyPair::in_file(file, may_be_open)).transpose(),
-            |pair| Ok(Some(pair)),
-        )?,
+    let read = |path: PathBuf| match Secret::read_file(&path, may_be_open) {
+        Ok(text) => Ok(KeyPair::from(text.reveal())),
+        Err(source) => Err(CliError::KeyFile { path, source }),
     };
-    if let Some(KeyPair(credentials)) = pair {
+    let pair = argument
+        .map(Ok)
+        .or_else(|| file.map(read))
+        .or_else(|| variable("TROUPE_DEFAULT_KEY").map(|text| Ok(KeyPair::from(&*text))))
+        .or_else(|| variable("TROUPE_DEFAULT_KEY_FILE").map(|file| read(file.into())));
+    if let Some(KeyPair(credentials)) = pair.transpose()? {
         return credentials.map(Some).ok_or(CliError::KeyPair);
     }
     for prefix in ["TROUPE", "GARAGE"] {
@@ -181,10 +165,10 @@ async fn prepare(
         return Ok(false);
     }
     let factor = config.replication_factor.get();
-    provision::single_node_layout(&node.control, node.id, factor, &config.metadata_dir).await?;
+    single_node_layout(&node.control, node.id, factor, &config.metadata_dir).await?;
     let decides_alone = node.control.snapshot().voters.iter().all(|voter| *voter == node.id);
     if decides_alone {
-        provision::provision_defaults(&node.control, defaults).await?;
+        provision_defaults(&node.control, defaults).await?;
     }
     Ok(decides_alone)
 }

@@ -2,8 +2,7 @@ use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::limits::{FAR_ZONE_FACTOR, FAR_ZONE_MARGIN_MS};
-use super::report::{Report, table};
-use clap::Args;
+use super::report::{Report, or_dash, table};
 use serde_json::json;
 use std::collections::BTreeMap;
 use troupe_admin::model::{
@@ -11,8 +10,7 @@ use troupe_admin::model::{
     GetClusterStatisticsResponse, GetClusterStatusResponse, LocalGetNodeStatisticsResponse,
     LocalListWorkersRequest, MultiResponse, NodeResp, WorkerInfoResp,
 };
-use troupe_config::Bytes;
-use troupe_config::duration;
+use troupe_config::{Bytes, duration};
 
 /// The columns of the node table.
 const HEAD: [&str; 14] = [
@@ -37,10 +35,7 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
-    let shards = |node: &NodeResp| {
-        let role = layout.roles.iter().find(|role| role.id == node.id);
-        role.and_then(|role| role.stored_partitions).map_or("-".to_owned(), |shards| shards.to_string())
-    };
+    let shards = |node: &NodeResp| or_dash(layout.role(&node.id).and_then(|role| role.stored_partitions));
     let mut text = String::new();
     for (title, is_up) in [("HEALTHY NODES", true), ("FAILED NODES", false)] {
         let nodes = status.nodes.iter().filter(|node| node.is_up == is_up);
@@ -65,7 +60,7 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
         };
         text += &format!("{severity}: {line}.\n");
     }
-    if !layout.staged_role_changes.is_empty() || layout.staged_parameters.is_some() {
+    if layout.has_staged() {
         text += "Notice: changes of the layout are staged: review them with `troupe layout show`.\n";
     }
     if layout.parameters.leader_zones.is_empty() {
@@ -124,19 +119,11 @@ fn syncing(workers: &BTreeMap<String, Vec<WorkerInfoResp>>) -> String {
     format!("\n==== SYNCING ====\n{}\n\n", table(&["ID", "What", "Progress", "Shards to go"], rows))
 }
 
-#[derive(Debug, Args)]
-pub(super) struct StatsArgs {
-    /// Include every node
-    #[arg(short, long)]
-    all_nodes: bool,
-}
-
-pub(super) async fn stats(client: &Client, args: &StatsArgs) -> Result<Report, CliError> {
+pub(super) async fn stats(client: &Client, all_nodes: bool) -> Result<Report, CliError> {
     let cluster: GetClusterStatisticsResponse = client.get("GetClusterStatistics", &[]).await?;
     let mut text = format!("==== CLUSTER ====\n{}", cluster.freeform);
-    let nodes = [("node", if args.all_nodes { "*" } else { "self" })];
     let nodes: MultiResponse<LocalGetNodeStatisticsResponse> =
-        client.get("GetNodeStatistics", &nodes).await?;
+        client.get("GetNodeStatistics", &[nodes(all_nodes)]).await?;
     for (node, stats) in &nodes.success {
         text += &format!("\n==== NODE {} ====\n{}", short(node), stats.freeform);
     }
@@ -145,7 +132,6 @@ pub(super) async fn stats(client: &Client, args: &StatsArgs) -> Result<Report, C
 }
 
 fn row(node: &NodeResp, shards: String) -> Vec<String> {
-    let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "-".to_owned());
     let (tags, zone, capacity) = match &node.role {
         None if node.draining => ("-".to_owned(), "-".to_owned(), "leaves".to_owned()),
         None => ("-".to_owned(), "-".to_owned(), "NO ROLE ASSIGNED".to_owned()),
@@ -153,22 +139,21 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
     };
     vec![
         short(&node.id),
-        text(&node.hostname),
-        text(&node.addr),
+        or_dash(node.hostname.as_ref()),
+        or_dash(node.addr.as_ref()),
         tags,
         zone,
         capacity,
         shards,
-        node.data_partition.map_or("-".to_owned(), available),
-        node.memory.map_or("-".to_owned(), |memory| {
-            format!("{} / {}", Bytes(memory.store_bytes), Bytes(memory.limit_bytes))
-        }),
-        node.link.map_or("-".to_owned(), |link| format!("{:.1} ms", link.round_trip_micros as f64 / 1000.0)),
-        node.link.map_or("-".to_owned(), |link| {
-            format!("{} / {}", Bytes(link.sent_bytes), Bytes(link.received_bytes))
-        }),
-        text(&node.garage_version).trim_start_matches("troupe ").to_owned(),
-        node.state_secs.map_or("-".to_owned(), duration),
+        or_dash(node.data_partition.map(available)),
+        or_dash(
+            node.memory
+                .map(|memory| format!("{} / {}", Bytes(memory.store_bytes), Bytes(memory.limit_bytes))),
+        ),
+        or_dash(node.link.map(|link| format!("{:.1} ms", link.round_trip_micros as f64 / 1000.0))),
+        or_dash(node.link.map(|link| format!("{} / {}", Bytes(link.sent_bytes), Bytes(link.received_bytes)))),
+        or_dash(node.garage_version.as_ref()).trim_start_matches("troupe ").to_owned(),
+        or_dash(node.state_secs.map(duration)),
         node.state.clone().unwrap_or_else(|| if node.is_up { "up" } else { "down" }.to_owned()),
     ]
 }

@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::{Report, table};
+use super::report::{Report, or_dash, table};
 use clap::{Args, value_parser};
 use serde_json::json;
 use std::cmp::Reverse;
@@ -63,14 +63,12 @@ fn rate(args: &TopArgs, count: u64) -> String {
 }
 
 fn disks(args: &TopArgs, samples: &BTreeMap<String, TopResp>) -> String {
-    let rate = |count: Option<u64>, show: fn(u64) -> String| {
-        count.map_or("-".to_owned(), |count| show(count.div_ceil(args.seconds.into())))
-    };
+    let rate = |count: Option<u64>| count.map(|count| count.div_ceil(args.seconds.into()));
     let rows = samples.iter().map(|(node, TopResp { disk, .. })| {
         vec![
-            rate(disk.waits, |waits| waits.to_string()),
-            rate(disk.major_faults, |faults| faults.to_string()),
-            rate(disk.bytes, |bytes| Bytes(bytes).to_string()),
+            or_dash(rate(disk.waits)),
+            or_dash(rate(disk.major_faults)),
+            or_dash(rate(disk.bytes).map(Bytes)),
             short(node),
         ]
     });
@@ -103,7 +101,7 @@ pub(super) async fn activity(client: &Client) -> Result<Report, CliError> {
         traffic.minutes.iter().for_each(|minute| sum.add(minute));
         let latency = |fraction| {
             let us = sum.latency_us(fraction, &traffic.latency_bounds_us);
-            us.map_or("-".to_owned(), |us| format!("{:.1} ms", us / 1000.0))
+            or_dash(us.map(|us| format!("{:.1} ms", us / 1000.0)))
         };
         vec![short(node), sum.requests.to_string(), sum.refused.to_string(), latency(0.5), latency(0.99)]
     });
@@ -127,7 +125,6 @@ fn requests(
     if requests.is_empty() {
         return "None.".to_owned();
     }
-    let known = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
     let row = |(node, request): (&String, &RecentRequest)| {
         let took = request.milliseconds.map(|ms| format!("{ms} ms, ")).unwrap_or_default();
         // The detail may quote a client: its control characters must not reach the terminal.
@@ -138,10 +135,10 @@ fn requests(
             request.count.to_string(),
             request.status.to_string(),
             request.call.clone(),
-            known(&request.bucket),
-            known(&request.access_key_id),
-            known(&request.prefix.as_ref().map(|prefix| format!("{prefix:?}"))),
-            known(&request.request_id),
+            or_dash(request.bucket.as_ref()),
+            or_dash(request.access_key_id.as_ref()),
+            or_dash(request.prefix.as_ref().map(|prefix| format!("{prefix:?}"))),
+            or_dash(request.request_id.as_ref()),
             format!("{took}{}: {detail}", request.reason),
         ]
     };

@@ -1,15 +1,14 @@
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::{Report, fields, table};
+use super::report::{Report, fields, or_dash, table};
 use clap::{Args, Subcommand};
 use std::collections::BTreeMap;
 use troupe_admin::model::{
     LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest, LocalListWorkersRequest, MultiResponse,
     WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
-use troupe_config::Bytes;
-use troupe_config::duration;
+use troupe_config::{Bytes, duration};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WorkerCommand {
@@ -114,16 +113,12 @@ fn ago(seconds: u64) -> String {
     format!("{} ago", duration(seconds))
 }
 
-fn or_dash(value: Option<String>) -> String {
-    value.unwrap_or_else(|| "-".to_owned())
-}
-
 fn row(worker: &WorkerInfoResp) -> Vec<String> {
     vec![
         worker.id.to_string(),
         state(worker.state),
         worker.name.clone(),
-        or_dash(worker.queue_length.map(|length| length.to_string())),
+        or_dash(worker.queue_length),
         or_dash(worker.progress.clone()),
         worker.errors.to_string(),
         worker.consecutive_errors.to_string(),

@@ -29,7 +29,7 @@ pub(super) async fn run(
     command: BackupCommand,
     is_quiet: bool,
 ) -> Result<Report, CliError> {
-    let display = Display::new(is_quiet);
+    let display = Display { meter: Meter::default(), is_quiet };
     match command {
         BackupCommand::AuthKey { identity } => {
             let keys = PrivateKeys::read(&identity)?.auth_keys();
@@ -76,7 +76,7 @@ pub(super) fn holds_private_key(text: &str) -> bool {
 }
 
 /// Why a verification fails.
-fn judge(found: &Verification, max_age: Option<Duration>, since: Option<BackupTime>) -> Option<String> {
+fn judge(found: &Verification, max_age: Option<Duration>, since: Option<BackupTime>) -> Option<&'static str> {
     let is_old = |age| found.all_as_of.is_none_or(|as_of| BackupTime::now().since(as_of) > age);
     let reason = if found.faults.iter().any(|fault| fault.to >= since) {
         "some objects of the repository cannot be used"
@@ -89,7 +89,7 @@ fn judge(found: &Verification, max_age: Option<Duration>, since: Option<BackupTi
     } else {
         return None;
     };
-    Some(reason.to_owned())
+    Some(reason)
 }
 
 async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Result<Report, CliError> {
@@ -106,7 +106,7 @@ async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Resul
         && plan.buckets.iter().all(|bucket| bucket.items == RestoreCounts::default())
     {
         let reason = "the backup has no item in these partitions: check the key, or choose an earlier backup with --at";
-        return Ok(Report::new(plan, text).failing(Some(CliError::BadBackups(reason.to_owned()))));
+        return Ok(Report::new(plan, text).failing(Some(CliError::BadBackups(reason))));
     }
     if args.dry_run || !has_work {
         return Ok(Report::new(plan, format!("{text}\nNothing was changed.")));
@@ -189,20 +189,20 @@ pub(crate) enum BackupCommand {
 pub(crate) struct RepositoryArg {
     /// A folder of this machine, or s3://BUCKET/PREFIX with AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and
     /// AWS_SECRET_ACCESS_KEY in the environment
-    pub(super) repository: RepositoryLocation,
+    repository: RepositoryLocation,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct IdentityArg {
     /// The file with the private key; with it, only backups that were written for that key are accepted
     #[arg(long, value_name = "FILE")]
-    pub(super) identity: Option<PathBuf>,
+    identity: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
-    pub(super) repository: RepositoryArg,
+    repository: RepositoryArg,
     /// The bucket, by its name in the backup; without it, all buckets and keys go into a new, empty cluster
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
@@ -225,13 +225,13 @@ pub(crate) struct RestoreArgs {
     #[arg(long, conflicts_with = "into")]
     revive_access: bool,
     #[command(flatten)]
-    pub(super) identity: IdentityArg,
+    identity: IdentityArg,
     /// Only read and check the backup, and list the items that would change
     #[arg(long)]
-    pub(super) dry_run: bool,
+    dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long)]
-    pub(super) yes: bool,
+    yes: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -245,7 +245,7 @@ enum Mode {
 }
 
 impl RestoreArgs {
-    pub(super) fn options(&self) -> RestoreOptions {
+    fn options(&self) -> RestoreOptions {
         let partitions = self
             .partition
             .clone()
@@ -329,17 +329,13 @@ const TERMINAL_PERIOD: Duration = Duration::from_millis(250);
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 const CLEAR_LINE: &str = "\r\x1b[K";
 
-pub(super) struct Display {
+struct Display {
     meter: Meter,
-    pub(super) is_quiet: bool,
+    is_quiet: bool,
 }
 
 impl Display {
-    pub(super) fn new(is_quiet: bool) -> Display {
-        Display { meter: Meter::default(), is_quiet }
-    }
-
-    pub(super) async fn during<T>(&self, mut work: impl Future<Output = T> + Unpin) -> T {
+    async fn during<T>(&self, mut work: impl Future<Output = T> + Unpin) -> T {
         if self.is_quiet {
             return work.await;
         }

@@ -1,11 +1,10 @@
 //! The results of `troupe backup` as text.
 
-use crate::report::table;
+use crate::report::{or_dash, table};
 use troupe_backup::{
     BackupSpan, BackupTime, CreatedBackup, Pruned, RestoreCounts, RestoreOptions, RestoreReport, Verification,
 };
-use troupe_config::Bytes;
-use troupe_config::duration;
+use troupe_config::{Bytes, duration};
 
 /// `-o json` has all.
 const FAULTS_SHOWN_MAX: usize = 100;
@@ -60,14 +59,13 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
     if found.faults.is_empty() {
         text += "No object is damaged or missing.\n";
     } else {
-        let time = |time: Option<BackupTime>| time.map_or("-".to_owned(), |time| time.to_string());
         let rows = found.faults.iter().take(FAULTS_SHOWN_MAX).map(|fault| {
             vec![
                 fault.object.clone(),
                 fault.fault.to_owned(),
                 fault.backups.to_string(),
-                time(fault.from),
-                time(fault.to),
+                or_dash(fault.from),
+                or_dash(fault.to),
             ]
         });
         text += &format!("\n{}\n\n", table(&["Object", "Fault", "Backups affected", "From", "To"], rows));

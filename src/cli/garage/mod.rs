@@ -212,11 +212,7 @@ fn report(settings: &SyncReport, items: &ItemsReport, failure: Option<ImportErro
 }
 
 /// A wrong address or token ends the command at its start. Later failures are printed, and it keeps trying.
-pub(super) async fn follow(
-    client: &Client,
-    garage: &GarageAdmin,
-    is_quiet: bool,
-) -> Result<Report, CliError> {
+async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result<Report, CliError> {
     let follower = GarageFollower::new(garage, client);
     follower.check().await?;
     let mut signals = StopSignals::listen()?;

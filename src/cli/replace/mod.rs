@@ -18,16 +18,14 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
-use troupe_admin::model::rotation_advice;
 use troupe_admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
     ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
     GetClusterStatusResponse, GetShardMapResponse, LocalListWorkersRequest, MultiResponse, NodeAssignedRole,
     NodeResp, NodeRoleAction, NodeRoleChange, PreviewClusterLayoutChangesResponse,
-    UpdateClusterLayoutRequest, WorkerInfoResp,
+    UpdateClusterLayoutRequest, WorkerInfoResp, rotation_advice,
 };
-use troupe_config::Bytes;
-use troupe_config::duration;
+use troupe_config::{Bytes, duration};
 
 /// The interval between progress checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,8 +73,7 @@ impl ClusterState {
     }
 
     fn role(&self, id: &str) -> Option<NodeAssignedRole> {
-        let role = self.layout.roles.iter().find(|role| role.id == id)?;
-        Some(NodeAssignedRole { zone: role.zone.clone(), tags: role.tags.clone(), capacity: role.capacity })
+        self.layout.role(id).map(Into::into)
     }
 
     fn node(&self, id: &str) -> Option<&NodeResp> {
