@@ -33,13 +33,7 @@ pub enum CertificateError {
     Key { path: PathBuf, source: pem::Error },
     /// The certificate has expired or is not valid yet.
     #[error("{}: the certificate is valid from {from} to {to}, and not now", .path.display())]
-    OutOfDate {
-        path: PathBuf,
-        /// The start of its validity.
-        from: Timestamp,
-        /// The end of its validity.
-        to: Timestamp,
-    },
+    OutOfDate { path: PathBuf, from: Timestamp, to: Timestamp },
     /// The key does not match the certificate, or its type is not supported.
     #[error("{} and {}: {source}", .files.cert.display(), .files.key.display())]
     Pair { files: TlsFiles, source: rustls::Error },

@@ -6,7 +6,7 @@ use super::k2v::accept::NotAcceptable;
 use super::k2v::item_version::ItemVersion;
 use super::k2v::listing::ListingError;
 use super::limits::REQUEST_ID_DIGITS;
-use super::query::QueryError;
+use super::query::{PercentError, QueryError};
 use super::route::RouteError;
 use super::sigv4::{Mismatch, SigV4Error};
 use crate::call::{Access, Call};
@@ -25,6 +25,7 @@ use troupe_quorum::ReadError;
 use troupe_shard::{PollError, WriteError};
 
 const INVALID: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "InvalidRequest");
+const NOT_TEXT: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "InvalidUtf8String");
 const KEY_TOO_LONG: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "KeyTooLong");
 const UNAVAILABLE: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
 const PRECONDITION_FAILED: (StatusCode, &str) = (StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
@@ -32,13 +33,11 @@ const PRECONDITION_FAILED: (StatusCode, &str) = (StatusCode::PRECONDITION_FAILED
 /// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have happened.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// The signature was not accepted.
     #[error(transparent)]
     Signature(#[from] SigV4Error),
     /// The signature does not match, and what is known of the cause.
     #[error(transparent)]
     Mismatch(Mismatch),
-    /// The access key may not do this.
     #[error("the access key may not {} this bucket, or there is no bucket of this name", access_verb(*.needed))]
     Forbidden { needed: Access },
     /// The permission covers only a part of the bucket.
@@ -47,10 +46,8 @@ pub enum ApiError {
     /// The session token is proved, but holds no policy.
     #[error(transparent)]
     Policy(#[from] PolicyError),
-    /// The policy of the session token has expired.
     #[error("the temporary credentials have expired: get new ones")]
     ExpiredToken,
-    /// A revocation covers the session token.
     #[error("the temporary credentials were revoked: get new ones, whose policy has a later \"issued\"")]
     RevokedToken,
     /// Revoke with temporary credentials, or with a URL whose holder chose the body.
@@ -59,18 +56,15 @@ pub enum ApiError {
     /// A rate of the key or of its user is used up.
     #[error(transparent)]
     SlowDown(#[from] RateExceeded),
-    /// Nothing has this name for this access key.
     #[error("there is no bucket of this name")]
     NoSuchBucket,
     #[error("the item was never written")]
     NoSuchKey(ItemVersion),
-    /// The item is not what the request's condition expects.
     #[error("the item is not what 'if-match' or 'if-none-match' expects: nothing was done")]
     PreconditionFailed(ItemVersion),
     /// Items of a batch or a transaction are not what it expects. `failed` is the JSON list that names them.
     #[error("the first item in 'failed' {problem}: nothing of the request was stored")]
     BatchPreconditionFailed { failed: Vec<u8>, problem: &'static str },
-    /// The field `if` of a batch item is no condition.
     #[error("'if' must be \"absent\", \"exists\" or an ETag as it was received")]
     IfField,
     /// A batch with a condition cannot be decided in one step.
@@ -79,25 +73,19 @@ pub enum ApiError {
     /// The path does not parse, or no call is defined for it.
     #[error(transparent)]
     Route(#[from] RouteError),
-    /// The query string does not parse.
     #[error(transparent)]
     Query(#[from] QueryError),
-    /// One query parameter is not what it should be.
     #[error("the query parameter '{name}' {rule}")]
     Parameter { name: &'static str, rule: &'static str },
-    /// One header is not what it should be.
     #[error("the header '{name}' {rule}")]
     Header { name: &'static str, rule: &'static str },
-    /// A query parameter that this call would not honour.
     #[error(
         "{call:?} does not take the query parameter '{name}', only '{}': nothing was done, send the request without it",
         taken.join("', '")
     )]
     UnusedParameter { call: Call, name: String, taken: &'static [&'static str] },
-    /// A header of the API that this call would not honour.
     #[error("{call:?} does not take the header '{name}': nothing was done, send the request without it")]
     UnusedHeader { call: Call, name: HeaderName },
-    /// A body that this call would not read.
     #[error("{call:?} takes no body with this method: nothing was done, send the request without it")]
     UnusedBody { call: Call },
     /// A condition would replace more than the token covers.
@@ -129,35 +117,26 @@ pub enum ApiError {
     /// The seen marker was not issued by this cluster.
     #[error(transparent)]
     Marker(#[from] MarkerError),
-    /// The parameters of a listing contradict each other.
     #[error(transparent)]
     Listing(#[from] ListingError),
-    /// The client accepts neither JSON nor raw bytes.
     #[error(transparent)]
     NotAcceptable(#[from] NotAcceptable),
-    /// The body is not the JSON it should be.
     #[error("the body cannot be read: {0}")]
     Json(serde_json::Error),
     #[error("the body is not valid UTF-8")]
     BodyNotText,
-    /// One element of a batch is not what it should be.
     #[error("element {at} of the list, counted from 0: {cause}")]
     Element { at: usize, cause: Box<ApiError> },
-    /// The value of a batch item is not base64.
     #[error("the value is not base64 (standard alphabet, with padding)")]
     Base64,
-    /// More elements than one request may have.
     #[error("a list may have at most {elements_max} elements: send several")]
     TooManyElements { elements_max: usize },
-    /// More bytes than a body may have.
     #[error("a request body may have at most {bytes_max} bytes")]
     BodyTooLarge { bytes_max: usize },
-    /// More bytes than a value may have.
     #[error("a value may have at most {bytes_max} bytes")]
     ValueTooLarge { bytes_max: usize },
     #[error("the body came too slowly: nothing was stored")]
     BodyTimeout,
-    /// The connection broke, or the body does not follow its own encoding.
     #[error("the body ended before it was complete, or is badly framed: nothing was stored")]
     BodyIncomplete,
     /// Other large bodies fill the memory that is set aside for them.
@@ -169,7 +148,6 @@ pub enum ApiError {
          that header"
     )]
     UnprovenBodiesBusy,
-    /// The requests or the polls of the access key hold its whole share of the connections.
     #[error(
         "this access key or user has its whole share of the node's `connections_max`: nothing was stored, try again with fewer \
          requests or polls at a time"
@@ -181,7 +159,6 @@ pub enum ApiError {
     /// The thread for a large body did not do its work.
     #[error(transparent)]
     BodyThread(#[from] BlockingError),
-    /// No rule of the bucket allows the cross-origin request.
     #[error("no CORS rule of the bucket allows this origin, method and headers")]
     CorsForbidden,
     /// The node knows too little of the cluster to let anybody in.
@@ -189,7 +166,6 @@ pub enum ApiError {
         "this node has not heard from a majority of the cluster's nodes lately, or has no role: nothing was done, ask another node"
     )]
     CutOff,
-    /// The bucket takes no writes any more.
     #[error("the bucket is being deleted and takes no writes: nothing was stored")]
     BucketClosing,
     /// The bucket was closed between the last check and the commit.
@@ -198,15 +174,12 @@ pub enum ApiError {
     /// The write was not acknowledged.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// A read or a poll failed.
     #[error("{}", read_message(.0))]
     Read(#[from] ReadError),
-    /// A watch lists its partitions wrongly.
     #[error(
         r#"'partitions' must be a JSON list of one or more partition keys, such as ["notes","tags"], and cannot be combined with 'prefix'"#
     )]
     WatchedPartitions,
-    /// A take asks for no items, or for too many.
     #[error("the 'limit' of a take must be 1 to {TAKE_ITEMS_MAX}")]
     TakeLimit,
     /// A transaction, a take or a conditional write was not acknowledged.
@@ -214,7 +187,6 @@ pub enum ApiError {
         "the request may or may not have taken effect: if it has an id, send it again to get its outcome"
     )]
     TransactionUnknown(WriteError),
-    /// The body of a Transact breaks a rule.
     #[error("a transaction must {rule}")]
     Transaction { rule: &'static str },
     /// The fields of an operation do not go together.
@@ -223,13 +195,11 @@ pub enum ApiError {
     /// A field or a parameter is not what it should be.
     #[error("'{name}' {rule}")]
     Field { name: &'static str, rule: &'static str },
-    /// A duration is out of bounds.
     #[error("'{name}' must be {min} to {max} seconds")]
     Duration { name: &'static str, min: String, max: String },
     /// The name would not fit into the job's sort key.
     #[error("the name of a job may have at most {bytes_max} bytes")]
     JobNameTooLong { bytes_max: usize },
-    /// The request id is malformed.
     #[error(
         "'id' must be the time in Unix milliseconds, '-', and {} to {} random hex digits",
         REQUEST_ID_DIGITS.start(), REQUEST_ID_DIGITS.end()
@@ -243,7 +213,6 @@ pub enum ApiError {
     IdWithoutCondition,
     #[error("part of the batch may have been stored, and part not: send it again")]
     PartlyWritten,
-    /// Part of what a DeleteBatch names was deleted.
     #[error("part of the items was deleted, and part not: send it again")]
     PartlyDeleted,
     /// See [`troupe_replication::Replicas::was_cut_off`].
@@ -270,9 +239,10 @@ impl ApiError {
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::NoSuchKey(_) => (StatusCode::NOT_FOUND, "NoSuchKey"),
             E::PreconditionFailed(_) | E::BatchPreconditionFailed { .. } => PRECONDITION_FAILED,
-            E::Route(RouteError::Path(error)) | E::Query(QueryError::Encoding(error)) => {
-                percent_status(*error)
-            }
+            E::Route(RouteError::Path(error)) | E::Query(QueryError::Encoding(error)) => match error {
+                PercentError::Escape => INVALID,
+                PercentError::Utf8 => NOT_TEXT,
+            },
             E::Key(error) | E::Listing(ListingError::Key(error)) => match error {
                 KeyError::Empty(_) => INVALID,
                 KeyError::TooLong { .. } => KEY_TOO_LONG,
@@ -280,7 +250,7 @@ impl ApiError {
             E::Token(_) | E::DeletionWithGarageToken => (StatusCode::BAD_REQUEST, "CausalityToken"),
             E::JobNameTooLong { .. } => KEY_TOO_LONG,
             E::RequestIdTooNew => (StatusCode::BAD_REQUEST, "RequestIdTooNew"),
-            E::BodyNotText => (StatusCode::BAD_REQUEST, "InvalidUtf8String"),
+            E::BodyNotText => NOT_TEXT,
             E::NotAcceptable(_) => (StatusCode::NOT_ACCEPTABLE, "NotAcceptable"),
             E::Element { cause, .. } => cause.status_and_code(),
             E::Route(_)
@@ -432,9 +402,7 @@ fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
         ReadError::Unavailable
         | ReadError::Time(_)
         | ReadError::TooLarge(_)
-        | ReadError::Poll(PollError::TooMany | PollError::Stopping) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
-        }
+        | ReadError::Poll(PollError::TooMany | PollError::Stopping) => UNAVAILABLE,
         ReadError::Store(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
     }
 }
@@ -469,14 +437,7 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         | WriteError::NoLayout
         | WriteError::NoCoordinator
         | WriteError::Contended
-        | WriteError::Unknown(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
-    }
-}
-
-fn percent_status(error: super::query::PercentError) -> (StatusCode, &'static str) {
-    match error {
-        super::query::PercentError::Escape => (StatusCode::BAD_REQUEST, "InvalidRequest"),
-        super::query::PercentError::Utf8 => (StatusCode::BAD_REQUEST, "InvalidUtf8String"),
+        | WriteError::Unknown(_) => UNAVAILABLE,
     }
 }
 
@@ -503,7 +464,7 @@ fn signature_status(error: &SigV4Error) -> (StatusCode, &'static str) {
         | SigV4Error::AbsentSignedHeader { .. }
         | SigV4Error::InvalidQueryEscape
         | SigV4Error::StreamingPayload
-        | SigV4Error::InvalidPayloadHash => (StatusCode::BAD_REQUEST, "InvalidRequest"),
+        | SigV4Error::InvalidPayloadHash => INVALID,
     }
 }
 

@@ -37,10 +37,8 @@ pub struct Query<'a> {
 /// A query string that does not parse.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
-    /// A name or a value does not decode.
     #[error("a query parameter cannot be read: {0}")]
     Encoding(#[from] PercentError),
-    /// A parameter appears twice.
     #[error("the query parameter '{name}' is given more than once: send it once")]
     Repeated { name: String },
     /// A keyword has a value, as in `?search=x`.
@@ -131,10 +129,8 @@ fn raise(keyword: &mut bool, name: &'static str, value: &str) -> Result<bool, Qu
 /// Invalid percent-encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PercentError {
-    /// `%` without two hex digits.
     #[error("it holds a '%' that is not followed by two hex digits: percent-encode it as %25")]
     Escape,
-    /// The decoded bytes are not UTF-8.
     #[error("it is not valid UTF-8 once percent-decoded")]
     Utf8,
 }

@@ -16,16 +16,13 @@ pub struct Target<'a> {
 /// A request that is not a call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouteError {
-    /// The path does not decode.
     #[error("the path cannot be read: {0}")]
     Path(#[from] PercentError),
     /// `/` alone, or no slash at all.
     #[error("the path names no bucket: use /<bucket> or /<bucket>/<partition key>")]
     NoBucket,
-    /// A call on one partition came without one.
     #[error("the path names no partition: use /<bucket>/<partition key>")]
     NoPartition,
-    /// Two keywords that contradict each other.
     #[error("the query says both 'search' and 'delete': send one of them")]
     Keywords,
     /// `?take` or `?transact` on another call.
@@ -37,7 +34,6 @@ pub enum RouteError {
     /// A watch with another method, or of a path that names a partition.
     #[error("'?watch' needs GET or POST /<bucket>, and no other keyword: name partitions in 'partitions'")]
     Watch,
-    /// No call has this method.
     #[error("{method} is not a K2V method: use GET, HEAD, PUT, DELETE, POST or SEARCH")]
     Method { method: String },
 }

@@ -40,12 +40,12 @@ impl<'a> Claim<'a> {
 
     /// Reads the header form: `AWS4-HMAC-SHA256 Credential=…, SignedHeaders=…, Signature=…`.
     pub(super) fn from_header(authorization: &'a [u8], date: Option<&[u8]>) -> Result<Self, SigV4Error> {
-        let fields = AuthorizationFields::parse(authorization)?;
+        let [credential, signed_headers, signature] = authorization_fields(authorization)?;
         let date = date.ok_or(SigV4Error::MissingHeader { name: "x-amz-date" })?;
         Ok(Self {
-            credential: Cow::Borrowed(fields.credential),
-            signed_headers: Cow::Borrowed(fields.signed_headers),
-            signature: hex_32(fields.signature.as_bytes()).ok_or(MalformedPart::Signature)?,
+            credential: Cow::Borrowed(credential),
+            signed_headers: Cow::Borrowed(signed_headers),
+            signature: hex_32(signature.as_bytes()).ok_or(MalformedPart::Signature)?,
             date: AmzDate::parse(date.trim_ascii())?,
             expires_s: None,
         })
@@ -121,40 +121,33 @@ fn parse_expires(text: &str) -> Result<u32, SigV4Error> {
     is_allowed.then_some(seconds).ok_or(SigV4Error::InvalidExpires)
 }
 
-struct AuthorizationFields<'a> {
-    credential: &'a str,
-    signed_headers: &'a str,
-    signature: &'a str,
-}
-
-impl<'a> AuthorizationFields<'a> {
-    fn parse(header: &'a [u8]) -> Result<Self, MalformedPart> {
-        let header = std::str::from_utf8(header).map_err(|_| MalformedPart::Encoding)?;
-        let (algorithm, rest) = header.trim_ascii().split_once(' ').ok_or(MalformedPart::Algorithm)?;
-        if algorithm != ALGORITHM {
-            return Err(MalformedPart::Algorithm);
+/// The values of `Credential`, `SignedHeaders` and `Signature`.
+fn authorization_fields(header: &[u8]) -> Result<[&str; 3], MalformedPart> {
+    let header = std::str::from_utf8(header).map_err(|_| MalformedPart::Encoding)?;
+    let (algorithm, rest) = header.trim_ascii().split_once(' ').ok_or(MalformedPart::Algorithm)?;
+    if algorithm != ALGORITHM {
+        return Err(MalformedPart::Algorithm);
+    }
+    let mut credential = None;
+    let mut signed_headers = None;
+    let mut signature = None;
+    for field in rest.split(',') {
+        let (name, value) = field.trim_ascii().split_once('=').ok_or(MalformedPart::Fields)?;
+        let slot = match name {
+            "Credential" => &mut credential,
+            "SignedHeaders" => &mut signed_headers,
+            "Signature" => &mut signature,
+            _ => return Err(MalformedPart::Fields),
+        };
+        if slot.replace(value).is_some() {
+            return Err(MalformedPart::Fields);
         }
-        let mut credential = None;
-        let mut signed_headers = None;
-        let mut signature = None;
-        for field in rest.split(',') {
-            let (name, value) = field.trim_ascii().split_once('=').ok_or(MalformedPart::Fields)?;
-            let slot = match name {
-                "Credential" => &mut credential,
-                "SignedHeaders" => &mut signed_headers,
-                "Signature" => &mut signature,
-                _ => return Err(MalformedPart::Fields),
-            };
-            if slot.replace(value).is_some() {
-                return Err(MalformedPart::Fields);
-            }
+    }
+    match (credential, signed_headers, signature) {
+        (Some(credential), Some(signed_headers), Some(signature)) => {
+            Ok([credential, signed_headers, signature])
         }
-        match (credential, signed_headers, signature) {
-            (Some(credential), Some(signed_headers), Some(signature)) => {
-                Ok(Self { credential, signed_headers, signature })
-            }
-            _ => Err(MalformedPart::Fields),
-        }
+        _ => Err(MalformedPart::Fields),
     }
 }
 

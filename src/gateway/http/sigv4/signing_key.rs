@@ -19,10 +19,7 @@ pub(super) struct SigningKey(hmac::Key);
 impl SigningKey {
     /// The key of AWS Signature Version 4: the secret, then day, region, service and terminator.
     pub(super) fn derive(secret: &str, day: [u8; 8], region: &str, service: &str) -> Self {
-        let mut prefixed = Vec::with_capacity(4 + secret.len());
-        prefixed.extend_from_slice(b"AWS4");
-        prefixed.extend_from_slice(secret.as_bytes());
-        let mut key = keyed(&prefixed);
+        let mut key = keyed(&[b"AWS4", secret.as_bytes()].concat());
         for part in [&day[..], region.as_bytes(), service.as_bytes(), TERMINATOR.as_bytes()] {
             key = keyed(hmac::sign(&key, part).as_ref());
         }
@@ -81,28 +78,20 @@ impl CacheSlot {
     }
 }
 
-/// A direct-mapped cache: colliding keys evict each other. The slot index need not be secret, because only existing
-/// keys get here and an eviction costs one derivation.
-struct Cache {
-    slots: Vec<Option<CacheSlot>>,
-}
-
-impl Cache {
-    fn get(&mut self, signer: &Signer<'_>) -> SigningKey {
-        let slot = &mut self.slots[slot_index(signer)];
-        match slot {
-            Some(slot) if slot.holds(signer) => slot.key.clone(),
-            Some(_) | None => {
-                let key = SigningKey::derive(signer.secret, signer.day, signer.region, SERVICE);
-                *slot = Some(CacheSlot {
-                    key_id: signer.key_id.into(),
-                    secret: signer.secret.into(),
-                    day: signer.day,
-                    region: signer.region.into(),
-                    key: key.clone(),
-                });
-                key
-            }
+fn cached(slots: &mut [Option<CacheSlot>], signer: &Signer<'_>) -> SigningKey {
+    let slot = &mut slots[slot_index(signer)];
+    match slot {
+        Some(slot) if slot.holds(signer) => slot.key.clone(),
+        Some(_) | None => {
+            let key = SigningKey::derive(signer.secret, signer.day, signer.region, SERVICE);
+            *slot = Some(CacheSlot {
+                key_id: signer.key_id.into(),
+                secret: signer.secret.into(),
+                day: signer.day,
+                region: signer.region.into(),
+                key: key.clone(),
+            });
+            key
         }
     }
 }
@@ -116,14 +105,16 @@ fn slot_index(signer: &Signer<'_>) -> usize {
 }
 
 thread_local! {
-    static CACHE: RefCell<Cache> = RefCell::new(Cache { slots: (0..SIGNING_KEY_SLOTS).map(|_| None).collect() });
+    /// A direct-mapped cache: colliding keys evict each other. The slot index need not be secret, because only existing
+    /// keys get here and an eviction costs one derivation.
+    static CACHE: RefCell<Vec<Option<CacheSlot>>> = RefCell::new((0..SIGNING_KEY_SLOTS).map(|_| None).collect());
 }
 
 /// Returns the cached signing key, or derives it. Keys of sessions are never cached: a stranger can invent any number
 /// of session tokens, and they would evict the parent's key.
 pub(super) fn signing_key(signer: &Signer<'_>) -> SigningKey {
     match signer.session_token {
-        None => CACHE.with_borrow_mut(|cache| cache.get(signer)),
+        None => CACHE.with_borrow_mut(|slots| cached(slots, signer)),
         Some(token) => {
             SigningKey::derive(&session_secret(signer.secret, token), signer.day, signer.region, SERVICE)
         }

@@ -25,12 +25,6 @@ pub trait SignerKey {
     fn secret(&self) -> &str;
 }
 
-impl<K: SignerKey + ?Sized> SignerKey for std::sync::Arc<K> {
-    fn secret(&self) -> &str {
-        (**self).secret()
-    }
-}
-
 impl<K: SignerKey + ?Sized> SignerKey for &K {
     fn secret(&self) -> &str {
         (**self).secret()
