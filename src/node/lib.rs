@@ -121,9 +121,6 @@ struct EngineThreads {
 impl Node {
     /// Starts a node within the current actix system, without its K2V server. Clients are refused until [`Node::serve`],
     /// so the caller can provision the node first.
-    ///
-    /// # Errors
-    /// [`NodeError`] names the cause.
     pub async fn prepare(config: &Config, program: Program) -> Result<Node, NodeError> {
         let stop_signals = StopSignals::listen()?;
         let beats = Beats::default();
@@ -302,9 +299,6 @@ impl Node {
     }
 
     /// Stops the node as [`Node::run_until_signal`] does.
-    ///
-    /// # Errors
-    /// The same.
     pub async fn stop(self) -> Result<(), NodeError> {
         let Node {
             id,

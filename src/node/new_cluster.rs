@@ -59,9 +59,6 @@ impl NewClusterPlan {
     }
 
     /// Closes the store without changing them.
-    ///
-    /// # Errors
-    /// [`NodeError`] if the store cannot be closed.
     pub async fn cancel(self) -> Result<(), NodeError> {
         self.lane.stop().await.close_clean()?;
         remove(&self.dir, NEW_KEY_FILE)

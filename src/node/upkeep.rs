@@ -46,7 +46,12 @@ impl Upkeep {
             backup.map(|backup| backup.start(backup_service.clone(), backup_stop.clone())).transpose()?;
         let garage = GarageService::new(control.clone());
         if let Some(followed) = followed {
-            follow(followed, garage.clone(), stop.clone())?;
+            let service = garage.clone();
+            let stop = stop.clone();
+            // The service logs the changes, and problems become findings.
+            run_on_own_thread(async move || {
+                GarageFollower::new(&followed, &service).run(stop.wait(), |_, _| {}).await
+            })?;
         }
         let dir = &config.metadata_dir;
         let store = &lane.store;
@@ -115,15 +120,12 @@ impl BackupSettings {
             witness,
             status: status.clone(),
         };
-        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
-        Arbiter::try_with_tokio_rt(runtime).map_err(NodeError::Thread)?.spawn_fn(|| {
-            actix_rt::spawn(async move {
-                tokio::select! {
-                    () = backup.run() => {}
-                    () = stop.wait() => {}
-                }
-            });
-        });
+        run_on_own_thread(async move || {
+            tokio::select! {
+                () = backup.run() => {}
+                () = stop.wait() => {}
+            }
+        })?;
         Ok(status)
     }
 }
@@ -158,14 +160,10 @@ pub(super) fn read(config: &Config) -> Result<Option<GarageAdmin>, NodeError> {
     garage.transpose().map_err(NodeError::GarageSetting)
 }
 
-/// The service logs the changes, and problems become findings.
-pub(super) fn follow(garage: GarageAdmin, service: GarageService, stop: Stop) -> Result<(), NodeError> {
+fn run_on_own_thread(work: impl AsyncFnOnce() + Send + 'static) -> Result<(), NodeError> {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
-    Arbiter::try_with_tokio_rt(runtime).map_err(NodeError::Thread)?.spawn_fn(|| {
-        actix_rt::spawn(
-            async move { GarageFollower::new(&garage, &service).run(stop.wait(), |_, _| {}).await },
-        );
-    });
+    let arbiter = Arbiter::try_with_tokio_rt(runtime).map_err(NodeError::Thread)?;
+    arbiter.spawn_fn(|| _ = actix_rt::spawn(async move { work().await }));
     Ok(())
 }
 

@@ -170,7 +170,8 @@ impl Budget {
             }
             let line = self.waiters.join_line(account);
             let began = monotonic_now();
-            let _front = line.front().await;
+            // Waits until the earlier ones have left.
+            let _front = line.front.lock().await;
             let urgency = || if began.elapsed() < PATIENCE { Urgency::Patient } else { Urgency::Overdue };
             while !share.open_estimate(bytes, urgency()).await {
                 let _ = timeout(DISPLACE_INTERVAL, self.released.notified()).await;
@@ -407,13 +408,6 @@ impl Waiters {
 
     fn lock(&self) -> MutexGuard<'_, WaitersState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl PlaceInLine<'_> {
-    /// Waits until the earlier ones have left.
-    async fn front(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.front.lock().await
     }
 }
 

@@ -59,7 +59,7 @@ impl Capacity {
 
     /// Whether there are connections or requests.
     pub fn is_in_use(&self) -> bool {
-        self.open.load(Ordering::Relaxed) > 0 || self.requests.taken() > 0
+        self.open_connections() > 0 || self.requests.taken() > 0
     }
 
     /// The number of connections that are open.
@@ -79,7 +79,7 @@ impl Capacity {
         if purpose == Purpose::Poll {
             return Ok(vec![self.polls.take(payer.clone(), 1)?, self.requests.take_one(payer.clone())?]);
         }
-        if self.open.load(Ordering::Relaxed) <= self.connections_max / UNCOUNTED_DIVISOR {
+        if self.open_connections() <= self.connections_max / UNCOUNTED_DIVISOR {
             return Ok(Vec::new());
         }
         Ok(vec![self.requests.take_one(payer.clone())?])

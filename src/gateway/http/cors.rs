@@ -5,8 +5,8 @@ use super::words::LAST_EVENT_ID;
 use actix_web::HttpResponse;
 use actix_web::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
-    ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderName, HeaderValue, ORIGIN, VARY,
+    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS, HeaderMap,
+    HeaderName, HeaderValue, VARY,
 };
 use troupe_control::CorsRule;
 
@@ -25,8 +25,12 @@ const ALWAYS_EXPOSED: [&str; 8] = [
 
 /// Answers an unsigned preflight request.
 pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpResponse, ApiError> {
-    let origin = required(request, &ORIGIN, "origin")?;
-    let method = required(request, &ACCESS_CONTROL_REQUEST_METHOD, "access-control-request-method")?;
+    let required = |name| {
+        let rule = "must be sent with a preflight request";
+        text(request, &HeaderName::from_static(name)).ok_or(ApiError::Header { name, rule })
+    };
+    let origin = required("origin")?;
+    let method = required("access-control-request-method")?;
     let asked_headers = text(request, &ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
     let names = asked_headers.split(',').map(str::trim).filter(|name| !name.is_empty());
     let rule = rules
@@ -83,24 +87,13 @@ fn allows_header(rule: &CorsRule, name: &str) -> bool {
 fn matches_pattern(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
-        Some((before, after)) => {
-            text.strip_prefix(before).is_some_and(|rest| rest.len() >= after.len() && rest.ends_with(after))
-        }
+        Some((before, after)) => text.strip_prefix(before).is_some_and(|rest| rest.ends_with(after)),
     }
 }
 
 /// A header's value; `None` if it is absent or not visible ASCII.
 fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
-}
-
-fn required<'h>(
-    headers: &'h HeaderMap,
-    name: &HeaderName,
-    shown_name: &'static str,
-) -> Result<&'h str, ApiError> {
-    text(headers, name)
-        .ok_or(ApiError::Header { name: shown_name, rule: "must be sent with a preflight request" })
 }
 
 /// The text comes from the bucket's rules (visible ASCII) or from a header, so it is a valid header value.
@@ -113,6 +106,7 @@ fn push(headers: &mut HeaderMap, name: HeaderName, value: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use actix_web::http::header::{ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
 
     fn rule(origins: &[&str], methods: &[&str], headers: &[&str]) -> CorsRule {
         let owned = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();

@@ -426,31 +426,26 @@ impl Gateway {
     /// `call` is `None` for an invalid route. Its body is read only to verify the signature before the error is
     /// returned.
     fn body_cap(&self, call: Option<Call>) -> (usize, ApiError) {
-        let value = self.service.value_bytes_max;
-        let body = self.body_bytes_max;
-        let Some(call) = call else {
-            let unused = UNUSED_BODY_BYTES_MAX.min(body);
-            return (unused, ApiError::BodyTooLarge { bytes_max: unused });
+        let bytes_max = match call {
+            Some(Call::InsertItem) => {
+                let bytes_max = self.service.value_bytes_max;
+                return (bytes_max, ApiError::ValueTooLarge { bytes_max });
+            }
+            Some(
+                Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange | Call::Transact,
+            ) => self.body_bytes_max,
+            Some(Call::Watch) => WATCH_BODY_BYTES_MAX.min(self.body_bytes_max),
+            Some(
+                Call::Take
+                | Call::Revoke
+                | Call::ReadItem
+                | Call::PollItem
+                | Call::DeleteItem
+                | Call::ReadIndex,
+            )
+            | None => UNUSED_BODY_BYTES_MAX.min(self.body_bytes_max),
         };
-        match call {
-            Call::InsertItem => (value, ApiError::ValueTooLarge { bytes_max: value }),
-            Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange | Call::Transact => {
-                (body, ApiError::BodyTooLarge { bytes_max: body })
-            }
-            Call::Watch => {
-                let bytes_max = WATCH_BODY_BYTES_MAX.min(body);
-                (bytes_max, ApiError::BodyTooLarge { bytes_max })
-            }
-            Call::Take
-            | Call::Revoke
-            | Call::ReadItem
-            | Call::PollItem
-            | Call::DeleteItem
-            | Call::ReadIndex => {
-                let unused = UNUSED_BODY_BYTES_MAX.min(body);
-                (unused, ApiError::BodyTooLarge { bytes_max: unused })
-            }
-        }
+        (bytes_max, ApiError::BodyTooLarge { bytes_max })
     }
 
     fn preflight(&self, request: &HttpRequest) -> Result<HttpResponse, ApiError> {

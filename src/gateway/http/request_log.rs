@@ -9,7 +9,7 @@ use super::route::{Target, route};
 use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
 use crate::call::Access;
 use crate::metrics::top::partition_digest;
-use crate::metrics::{CallKind, CallMetrics, Denials, NotedRequest, Top};
+use crate::metrics::{CallKind, CallMetrics, NotedRequest, Top};
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use std::fmt;
@@ -90,8 +90,19 @@ impl RequestLog {
         let bucket = bucket.map(|bucket| bucket.id);
         let prefix = requester.and_then(Requester::user_prefix);
         let reason = if error.status() == StatusCode::FORBIDDEN {
-            record(&self.metrics.denials, &control, head, requester, error);
-            reason(error, key)
+            let reason = reason(error, key);
+            let name = target.as_ref().filter(|_| bucket.is_some()).map_or("-", |target| &target.bucket);
+            let shown =
+                id.as_ref().map_or("-", |id| if id.looks_random() { abbreviated(id) } else { id.as_str() });
+            // The response does not distinguish an unknown key from a wrong secret; the log and the metrics do.
+            log::warn!(
+                target: "troupe::http",
+                reason, key = shown, bucket = name, prefix:% = LoggedPrefix(requester);
+                "a request was denied"
+            );
+            // Invented ids would exhaust the limit of metric series.
+            self.metrics.denials.count(reason, key.map_or("-", |key| abbreviated(&key.id)), name);
+            reason
         } else {
             log::warn!(
                 target: "troupe::http",
@@ -214,31 +225,6 @@ fn detail(error: &ApiError, reason: &str, key: Option<KeyId>, has_bucket: bool) 
         _ => return error.to_string(),
     };
     text.to_owned()
-}
-
-// Logs and counts each 403 with its key, bucket and reason. The response does not distinguish an unknown key from a
-// wrong secret; the log and the metrics do.
-
-/// Logs and counts a 403. `requester` is known if the signature was verified.
-fn record(
-    denials: &Denials,
-    control: &ControlSnapshot,
-    head: &RequestHead<'_, HeaderMap>,
-    requester: Option<&Requester>,
-    error: &ApiError,
-) {
-    let id = requester.map(|requester| requester.key).or_else(|| loggable_key_id(control, head));
-    let known = id.and_then(|id| control.key_by_id(id));
-    let key = id.as_ref().map_or("-", |id| if id.looks_random() { abbreviated(id) } else { id.as_str() });
-    let target = Target::parse(head.raw_path).ok().filter(|target| match known {
-        Some(known) => control.resolve_bucket(&target.bucket, known).is_some(),
-        None => control.resolve_global(&target.bucket).is_some(),
-    });
-    let bucket = target.as_ref().map_or("-", |target| &target.bucket);
-    let reason = reason(error, known);
-    log::warn!(target: "troupe::http", reason, key, bucket, prefix:% = LoggedPrefix(requester); "a request was denied");
-    // Invented ids would exhaust the limit of metric series.
-    denials.count(reason, known.map_or("-", |key| abbreviated(&key.id)), bucket);
 }
 
 /// The key id that a request claims, unless it may be a misplaced secret: many secrets are valid ids.

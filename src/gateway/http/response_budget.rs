@@ -98,10 +98,9 @@ impl ResponseBudget {
 /// Resizes an estimated share to the response's length, and holds it until the response is sent.
 pub(crate) fn settle(response: HttpResponse, mut share: Share) -> HttpResponse {
     share.settle(match response.body().size() {
-        BodySize::None => 0,
         BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
         // A stream counts its pages itself.
-        BodySize::Stream => 0,
+        BodySize::Stream | BodySize::None => 0,
     });
     hold(response, share)
 }

@@ -7,7 +7,7 @@ mod rpc;
 pub mod top;
 
 pub use activity::{Activity, MinuteCounts, NotedRequest};
-pub(crate) use calls::Denials;
+
 pub use calls::{CallKind, CallMetrics};
 pub use exposition::{BOUNDS_US, Exposition};
 pub use rpc::CountedPeers;

@@ -18,6 +18,7 @@ pub struct CountedPeers {
     counts: Arc<[RpcCounts; Subsystem::ALL.len()]>,
 }
 
+#[derive(Default)]
 struct RpcCounts {
     requests: Counter,
     errors: Counter,
@@ -41,11 +42,7 @@ fn name(subsystem: Subsystem) -> &'static str {
 impl CountedPeers {
     /// Counts what is sent through `peers`.
     pub fn new(peers: Peers) -> Arc<CountedPeers> {
-        let counts = |_| {
-            let (requests, errors, timeouts) = Default::default();
-            RpcCounts { requests, errors, timeouts, took: Histogram::default() }
-        };
-        Arc::new(CountedPeers { peers, counts: Arc::new(std::array::from_fn(counts)) })
+        Arc::new(CountedPeers { peers, counts: Arc::default() })
     }
 
     /// Writes the metrics under Garage's names. `rpc_endpoint` is the subsystem that receives the request.

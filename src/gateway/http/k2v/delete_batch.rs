@@ -3,14 +3,12 @@
 
 use super::listing::{Listing, push_bounds, single_item};
 use super::request::{null_is_false, parse_list, range_query};
-use super::service::{Admitted, JSON, Outcome, Service, despite_hang_up};
+use super::service::{Admitted, Outcome, Service, despite_hang_up, json_ok};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_list, push_number, push_string};
 use crate::http::limits::{BATCH_QUERIES_MAX, SIDE_BY_SIDE_MAX};
 use crate::http::response_budget::ResponseBudget;
-use actix_web::HttpResponse;
-use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +31,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let grant = request.grant.clone();
     Outcome::later(async move {
         let answer = delete_batch(&service, &grant, &memory, &queries).await?;
-        Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer))
+        Ok(json_ok(answer))
     })
 }
 

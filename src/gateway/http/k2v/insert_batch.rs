@@ -7,7 +7,7 @@ use super::item_version::ItemVersion;
 use super::quotas::{self, LimitedCaller};
 use super::request::{Nullable, Text, parse_list};
 use super::rules::decoded_value;
-use super::service::{Admitted, JSON, Outcome, Service, despite_hang_up};
+use super::service::{Admitted, Outcome, Service, despite_hang_up, json_ok};
 use super::transactor::{idempotency, set_if, transaction_of, with_failed_items};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -15,7 +15,6 @@ use crate::http::json::push_list;
 use crate::http::limits::BATCH_ITEMS_MAX;
 use crate::http::preconditions::parse_condition;
 use actix_web::HttpResponse;
-use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,7 +87,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         }
         // Only a faulty peer sends too few receipts.
         let body = versions(&order, &answered, &receipts, &tokens).await.ok_or(ApiError::PartlyWritten)?;
-        Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body))
+        Ok(json_ok(body))
     })
 }
 
@@ -123,7 +122,7 @@ fn serve_conditional(
                 .push_fields(out);
             out.push(b'}');
         });
-        Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body))
+        Ok(json_ok(body))
     })
 }
 

@@ -64,10 +64,8 @@ range_query! {
     /// A range of items to wait for.
     struct RawPoll {
         /// How long to wait, in seconds. It has the default and the bounds of a poll of an item.
-        #[serde(default)]
         timeout: Option<u64>,
         /// The marker of an earlier response for this range, or for one that contains it.
-        #[serde(default)]
         seen_marker: Option<String>,
         /// Whether each item has its `etag`.
         #[serde(default, deserialize_with = "null_is_false")]

@@ -34,7 +34,6 @@ range_query! {
     struct RawQuery {
         partition_key: String,
         /// The maximum number of items, counted after filtering.
-        #[serde(default)]
         limit: Option<u64>,
         /// Whether keys descend from `start`.
         #[serde(default, deserialize_with = "null_is_false")]

@@ -44,13 +44,10 @@ macro_rules! range_query {
         #[serde(rename_all = "camelCase")]
         pub(super) struct $name {
             /// Only sort keys that begin with it.
-            #[serde(default)]
             prefix: Option<String>,
             /// The first sort key, inclusive. It must begin with `prefix`.
-            #[serde(default)]
             start: Option<String>,
             /// The last sort key, exclusive.
-            #[serde(default)]
             end: Option<String>,
             $($own)*
         }
@@ -113,10 +110,6 @@ impl<'de> Visitor<'de> for TextVisitor {
 
     fn visit_str<E>(self, text: &str) -> Result<Text<'de>, E> {
         Ok(Text(Cow::Owned(text.to_owned())))
-    }
-
-    fn visit_string<E>(self, text: String) -> Result<Text<'de>, E> {
-        Ok(Text(Cow::Owned(text)))
     }
 }
 
@@ -230,18 +223,14 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
         while let Some(Object(element)) = elements.next_element()? {
             list.push(element);
             if list.len() > self.elements_max {
-                return drop_rest(list, elements);
+                drop(list);
+                // The rest is skipped, not kept: serde wants to see the end of the list.
+                while elements.next_element::<IgnoredAny>()?.is_some() {}
+                return Ok(None);
             }
         }
         Ok(Some(list))
     }
-}
-
-/// The rest is skipped, not kept: serde wants to see the end of the list.
-fn drop_rest<'de, T, A: SeqAccess<'de>>(list: Vec<T>, mut rest: A) -> Result<Option<Vec<T>>, A::Error> {
-    drop(list);
-    while rest.next_element::<IgnoredAny>()?.is_some() {}
-    Ok(None)
 }
 
 #[cfg(test)]

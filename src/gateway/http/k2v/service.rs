@@ -16,8 +16,9 @@ use crate::http::route::Target;
 use crate::http::words::NON_MONOTONIC_HEADER;
 use crate::metrics::Top;
 use crate::rate::{RateLimiter, Usage};
+use actix_web::body::MessageBody;
 use actix_web::http::StatusCode;
-use actix_web::http::header::HeaderValue;
+use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -34,6 +35,10 @@ use troupe_shard::{Condition, ItemWrite, Receipt, UnknownCause, WriteError};
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+pub(super) fn json_ok(body: impl MessageBody + 'static) -> HttpResponse {
+    HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body)
+}
 
 /// What calls are served with.
 #[derive(Clone)]

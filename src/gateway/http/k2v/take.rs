@@ -5,7 +5,7 @@ use super::expiry::Seconds;
 use super::item_json::push_live_values;
 use super::listing::{Listing, single_item};
 use super::request::{null_is_false, parse};
-use super::service::{Admitted, JSON, Outcome, Service};
+use super::service::{Admitted, Outcome, Service, json_ok};
 use super::transactor::{Transactor, idempotency, wait_ms_max};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -13,7 +13,6 @@ use crate::http::json::{push_list, push_number, push_string};
 use crate::http::limits::{POLL_TIMEOUT_S_MAX, TAKE_BYTES_PER_ITEM};
 use crate::http::response_budget::settle_any;
 use actix_web::HttpResponse;
-use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,8 +61,7 @@ impl RequestedTake {
             // On the heap, so that a take is small while it waits.
             let (items, share) = Box::pin(transactor.run(&mut self.transaction(waiter.is_some()))).await?;
             let Some(waiting) = waiter.as_mut().filter(|_| items.is_empty()) else {
-                let response =
-                    HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(self.answer(&items));
+                let response = json_ok(self.answer(&items));
                 return Ok(settle_any(response, share));
             };
             drop(share);

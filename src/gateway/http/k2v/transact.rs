@@ -6,7 +6,7 @@ use super::item_json::push_live_values;
 use super::item_version::ItemVersion;
 use super::request::{List, Nullable, Text, null_is_false, parse};
 use super::rules::decoded_value;
-use super::service::{Admitted, JSON, Outcome, Service};
+use super::service::{Admitted, Outcome, Service, json_ok};
 use super::transactor::{idempotency, transaction_of, with_failed_items};
 use crate::call::Access;
 use crate::http::error::ApiError;
@@ -14,8 +14,6 @@ use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_list, push_number, push_string};
 use crate::http::preconditions::parse_condition;
 use crate::http::response_budget::settle_any;
-use actix_web::HttpResponse;
-use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,7 +51,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         let (results, share) =
             outcome.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
         let body = answer(&transaction, &results, shows_items, &tokens);
-        Ok(settle_any(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body), share))
+        Ok(settle_any(json_ok(body), share))
     };
     Ok(Outcome::Revised { grant, is_poll: false, answer: Box::pin(answer) })
 }

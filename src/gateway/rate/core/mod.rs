@@ -201,7 +201,8 @@ impl RateCore {
         }
         let bucket = self.buckets.entry(name).or_insert_with(|| LeakyBucket::new(now, per_second));
         bucket.drain(now);
-        bucket.set_rate(per_second);
+        // Debts stay, and are paid off at the new rate.
+        bucket.per_second = per_second;
         bucket
     }
 
@@ -252,11 +253,6 @@ impl LeakyBucket {
     fn new(now: Duration, per_second: NonZeroU64) -> LeakyBucket {
         let (ends, by_end) = Default::default();
         LeakyBucket { per_second, drained_at: now, own_debt: 0, virtual_time: 0, ends, by_end }
-    }
-
-    /// Debts stay, and are paid off at the new rate.
-    fn set_rate(&mut self, per_second: NonZeroU64) {
-        self.per_second = per_second;
     }
 
     fn drain(&mut self, now: Duration) {

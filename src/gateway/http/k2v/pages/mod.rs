@@ -3,14 +3,13 @@
 //! Each page is read from its own snapshot, which is dropped before the page is sent, so a slow client pins no page of
 //! the store. A response that fits in one page is sent with its length.
 
-use super::service::JSON;
+use super::service::json_ok;
 use crate::budget::Share;
 use crate::budget::limits::{PAGE_BYTES_ESTIMATE, UNCOUNTED_BYTES_MAX};
 use crate::http::error::ApiError;
 use crate::http::response_budget::{ResponseBudget, settle};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, MessageBody};
-use actix_web::http::header::CONTENT_TYPE;
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, poll_immediate};
 use std::pin::Pin;
@@ -96,14 +95,12 @@ pub(crate) fn json_response_from(
     mut share: Share,
     memory: ResponseBudget,
 ) -> HttpResponse {
-    let mut response = HttpResponse::Ok();
-    response.insert_header((CONTENT_TYPE, JSON));
     match end {
-        PageEnd::Last => settle(response.body(first), share),
+        PageEnd::Last => settle(json_ok(first), share),
         PageEnd::More => {
             share.settle(first.len());
             let state = State::Ready(first, pages);
-            response.body(PageBody { state, memory, share: Some(share) })
+            json_ok(PageBody { state, memory, share: Some(share) })
         }
     }
 }
