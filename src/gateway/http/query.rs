@@ -165,8 +165,8 @@ mod tests {
 
     #[test]
     fn parameters_are_decoded_and_unknown_ones_are_ignored() {
-        let query = Query::parse("sort_key=a%2Fb+c&&x-id=ReadItem&start=&prefix").unwrap();
-        assert_eq!(query.sort_key.as_deref(), Some("a/b c"));
+        let query = Query::parse("sort_key=a%2Fb+c%2B&&x-id=ReadItem&start=&prefix").unwrap();
+        assert_eq!(query.sort_key.as_deref(), Some("a/b c+"));
         assert_eq!(query.start.as_deref(), Some(""));
         assert_eq!(query.prefix.as_deref(), Some(""));
         assert_eq!(query.end, None);
@@ -188,12 +188,6 @@ mod tests {
         assert_eq!(Query::parse("limit=1&%6cimit=2"), repeated("limit"));
         assert_eq!(Query::parse("search&search="), repeated("search"));
         assert_eq!(Query::parse("unknown=1&unknown=2"), repeated("unknown"));
-    }
-
-    #[test]
-    fn text_that_does_not_decode_is_refused() {
-        assert_eq!(Query::parse("sort_key=%ff"), Err(QueryError::Encoding(PercentError::Utf8)));
-        assert_eq!(Query::parse("sort_key=%"), Err(QueryError::Encoding(PercentError::Escape)));
     }
 
     proptest! {
@@ -218,11 +212,6 @@ mod tests {
         check("%+1", Err(PercentError::Escape));
         check("%ff", Err(PercentError::Utf8));
         check("%ed%a0%80", Err(PercentError::Utf8));
-    }
-
-    #[test]
-    fn in_a_query_a_plus_is_a_space() {
-        assert_eq!(decode_query("a+b%2Bc").unwrap(), "a b+c");
     }
 
     proptest! {

@@ -69,26 +69,6 @@ pub(super) fn push_hex(out: &mut Vec<u8>, bytes: &[u8; 32]) {
 mod tests {
     use super::*;
 
-    #[track_caller]
-    fn check_query_part(raw: &str, canonical: Option<&str>) {
-        let mut out = Vec::new();
-        let pushed = push_query_part(&mut out, raw.as_bytes());
-        assert_eq!(pushed.ok().map(|()| String::from_utf8(out).unwrap()).as_deref(), canonical, "{raw}");
-    }
-
-    #[test]
-    fn every_way_to_write_a_text_has_one_canonical_form() {
-        check_query_part("a-b._~9", Some("a-b._~9"));
-        check_query_part("%61%2d", Some("a-"));
-        check_query_part("a b/c", Some("a%20b%2Fc"));
-        check_query_part("a+b%2bc%20", Some("a%20b%2Bc%20"));
-        check_query_part("\u{e9}%c3%A9", Some("%C3%A9%C3%A9"));
-        check_query_part("%2541", Some("%2541"));
-        for broken in ["%", "%4", "%4g", "%%41", "a+%"] {
-            check_query_part(broken, None);
-        }
-    }
-
     #[test]
     fn a_path_keeps_its_slashes_and_escapes_its_escapes() {
         let mut out = Vec::new();

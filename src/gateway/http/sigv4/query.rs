@@ -141,6 +141,7 @@ mod tests {
     fn one_text_has_one_form_however_it_was_written() {
         check("k=%7e%41+%20", "k=~A%20%20");
         check("k=%2b%2B", "k=%2B%2B");
+        check("k=%2541 -._", "k=%2541%20-._");
         check("k='\"/:@!", "k=%27%22%2F%3A%40%21");
         check("k=%ff%00", "k=%FF%00");
         check("k=😀", "k=%F0%9F%98%80");
@@ -148,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_percent_sign_without_two_hex_digits_is_refused() {
-        for raw in ["k=%", "k=%4", "k=%4g", "%g4", "a=1&b%", "k=%%41"] {
+        for raw in ["k=%", "k=%4", "k=%4g", "%g4", "a=1&b%", "k=%%41", "k=a+%"] {
             assert_eq!(canonical(raw), Err(SigV4Error::InvalidQueryEscape), "{raw}");
         }
     }
