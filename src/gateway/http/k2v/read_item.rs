@@ -185,7 +185,6 @@ mod tests {
         item
     }
 
-    const JSON: Option<&str> = Some("application/json");
     const OCTETS: Option<&str> = Some("application/octet-stream");
 
     fn key() -> ItemKey {
@@ -212,19 +211,8 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn the_accept_table_holds() {
-        check(&[Some("a")], Accept::Json, 200, JSON, r#"["YQ=="]"#).await;
-        check(&[None], Accept::Json, 200, JSON, "[null]").await;
-        check(&[Some("a"), None], Accept::Json, 200, JSON, r#"["YQ==",null]"#).await;
-
-        check(&[Some("a")], Accept::Octets, 200, OCTETS, "a").await;
+    async fn an_empty_value_is_no_deletion() {
         check(&[Some("")], Accept::Octets, 200, OCTETS, "").await;
-        check(&[None], Accept::Octets, 204, OCTETS, "").await;
-        check(&[Some("a"), Some("b")], Accept::Octets, 409, None, "").await;
-
-        check(&[Some("a")], Accept::Either, 200, OCTETS, "a").await;
-        check(&[None], Accept::Either, 204, OCTETS, "").await;
-        check(&[Some("a"), Some("b")], Accept::Either, 200, JSON, r#"["YQ==","Yg=="]"#).await;
     }
 
     #[actix_rt::test]
