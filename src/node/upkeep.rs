@@ -50,7 +50,7 @@ impl Upkeep {
             let stop = stop.clone();
             // The service logs the changes, and problems become findings.
             run_on_own_thread(async move || {
-                GarageFollower::new(&followed, &service).run(stop.wait(), |_, _| {}).await
+                GarageFollower::new(&followed, &service).run(stop.wait(), |_, _| {}).await;
             })?;
         }
         let dir = &config.metadata_dir;

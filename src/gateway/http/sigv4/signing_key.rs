@@ -238,8 +238,7 @@ mod tests {
         let parent = signing_key(&SIGNER).sign(b"text");
         assert_ne!(signing_key(&Signer { session_token: Some("e30"), ..SIGNER }).sign(b"text"), parent);
         CACHE.with_borrow(|cache| {
-            let cached: Vec<_> =
-                cache.slots.iter().flatten().map(|slot| slot.key.clone().sign(b"text")).collect();
+            let cached: Vec<_> = cache.iter().flatten().map(|slot| slot.key.clone().sign(b"text")).collect();
             assert_eq!(cached, [parent]);
         });
     }
@@ -253,7 +252,7 @@ mod tests {
                 check_is_what_a_derivation_gives(Signer { key_id: &key_id, secret: &secret, ..SIGNER });
             }
         }
-        CACHE.with_borrow(|cache| assert_eq!(cache.slots.len(), SIGNING_KEY_SLOTS));
+        CACHE.with_borrow(|cache| assert_eq!(cache.len(), SIGNING_KEY_SLOTS));
     }
 
     /// `printf 'troupe-delegation-v1\ne30' | openssl dgst -sha256 -hmac secret`
