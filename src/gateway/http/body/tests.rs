@@ -73,7 +73,7 @@ async fn a_large_body_arrives_over_a_link_of_256_kbit_a_second() {
         payload: Payload::Stream { payload: Box::pin(thin) },
         announced: None,
         received: 0,
-        budget: &BUDGET,
+        budget: &Budget::new(8 << 20, 0),
     };
     assert!(body.read(2 << 20, PAYER, too_large()).await.is_ok());
 }
