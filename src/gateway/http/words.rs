@@ -16,7 +16,7 @@ pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 pub(crate) const NON_MONOTONIC_HEADER: HeaderName = HeaderName::from_static("x-garage-non-monotonic-read");
 
 /// The names of all query parameters and JSON fields, and of the conditions, in lower case and without separators.
-const NAMES: [&str; 50] = [
+const NAMES: [&str; 51] = [
     "add",
     "allpartitions",
     "causalitytoken",
@@ -47,6 +47,7 @@ const NAMES: [&str; 50] = [
     "pk",
     "pollrange",
     "prefix",
+    "prune",
     "requeue",
     "reverse",
     "revoke",
