@@ -37,10 +37,8 @@ pub struct Query<'a> {
 /// A query string that does not parse.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
-    /// A name or a value does not decode.
     #[error("a query parameter cannot be read: {0}")]
     Encoding(#[from] PercentError),
-    /// A parameter appears twice.
     #[error("the query parameter '{name}' is given more than once: send it once")]
     Repeated { name: String },
     /// A keyword has a value, as in `?search=x`.
@@ -131,10 +129,8 @@ fn raise(keyword: &mut bool, name: &'static str, value: &str) -> Result<bool, Qu
 /// Invalid percent-encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PercentError {
-    /// `%` without two hex digits.
     #[error("it holds a '%' that is not followed by two hex digits: percent-encode it as %25")]
     Escape,
-    /// The decoded bytes are not UTF-8.
     #[error("it is not valid UTF-8 once percent-decoded")]
     Utf8,
 }
@@ -169,8 +165,8 @@ mod tests {
 
     #[test]
     fn parameters_are_decoded_and_unknown_ones_are_ignored() {
-        let query = Query::parse("sort_key=a%2Fb+c&&x-id=ReadItem&start=&prefix").unwrap();
-        assert_eq!(query.sort_key.as_deref(), Some("a/b c"));
+        let query = Query::parse("sort_key=a%2Fb+c%2B&&x-id=ReadItem&start=&prefix").unwrap();
+        assert_eq!(query.sort_key.as_deref(), Some("a/b c+"));
         assert_eq!(query.start.as_deref(), Some(""));
         assert_eq!(query.prefix.as_deref(), Some(""));
         assert_eq!(query.end, None);
@@ -192,12 +188,6 @@ mod tests {
         assert_eq!(Query::parse("limit=1&%6cimit=2"), repeated("limit"));
         assert_eq!(Query::parse("search&search="), repeated("search"));
         assert_eq!(Query::parse("unknown=1&unknown=2"), repeated("unknown"));
-    }
-
-    #[test]
-    fn text_that_does_not_decode_is_refused() {
-        assert_eq!(Query::parse("sort_key=%ff"), Err(QueryError::Encoding(PercentError::Utf8)));
-        assert_eq!(Query::parse("sort_key=%"), Err(QueryError::Encoding(PercentError::Escape)));
     }
 
     proptest! {
@@ -222,11 +212,6 @@ mod tests {
         check("%+1", Err(PercentError::Escape));
         check("%ff", Err(PercentError::Utf8));
         check("%ed%a0%80", Err(PercentError::Utf8));
-    }
-
-    #[test]
-    fn in_a_query_a_plus_is_a_space() {
-        assert_eq!(decode_query("a+b%2Bc").unwrap(), "a b+c");
     }
 
     proptest! {
