@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use troupe_base::clock::monotonic_now;
+use troupe_base::clock::lease_now;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{
     CUT_OFF_AFTER_MS, ITEM_BYTES_MAX_DEFAULT, REVOCATION_READS_MAX, REVOCATION_REFRESH_MS,
@@ -71,7 +71,7 @@ impl UserRevocations {
     }
 
     fn is_fresh(&self) -> bool {
-        let is_recent = |at| monotonic_now() < at + Duration::from_millis(CUT_OFF_AFTER_MS);
+        let is_recent = |at| lease_now() < at + Duration::from_millis(CUT_OFF_AFTER_MS);
         self.0.borrow().read_at.is_some_and(|at| is_recent(at) || is_on(Mutation::StaleRevocationsTrusted))
     }
 
@@ -172,7 +172,7 @@ impl Replicas {
     }
 
     async fn refresh(&self, user: &User, known: &UserRevocations) {
-        let began = monotonic_now();
+        let began = lease_now();
         if let Some((revocations, _)) = self.read_revocations(user).await {
             known.learn(revocations, Some(began));
         }
