@@ -5,7 +5,7 @@ use troupe_base::limits::PEER_ADDR_BYTES_MAX;
 use troupe_test_kit::gossip::{self, World, node_id, received};
 
 fn message() -> impl Strategy<Value = Message> {
-    let gossip = (any::<u64>(), any::<u64>(), prop::collection::vec(any::<u8>(), 0..200))
+    let gossip = (any::<u64>(), any::<i64>(), prop::collection::vec(any::<u8>(), 0..200))
         .prop_map(|(wall_ms, distrusted_ms, packet)| Message::Gossip { wall_ms, distrusted_ms, packet });
     let about =
         (".{0,40}", ".{0,40}").prop_map(|(version, hostname)| Message::About(About { version, hostname }));
