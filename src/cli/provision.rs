@@ -335,7 +335,7 @@ mod tests {
         let roles = [(NodeId([9; 32]), role_of_disk(Path::new("/"), &BootstrapConfig::default()))];
         let roles = roles.iter().map(|(node, role)| (node, role));
         let version = LayoutVersion::empty().next(roles, LayoutParameters::replicated(1)).unwrap();
-        let key = [&[8][..], &version.number.to_be_bytes()].concat();
+        let key = vec![8, u8::try_from(version.number).unwrap()];
         let control = control_with(&[(key, [&[1][..], &version.encode()].concat())]).await;
         let refused = single_node_layout(&control, NODE, 1, Path::new("/")).await;
         assert!(matches!(refused, Err(ProvisionError::OtherNodes)));

@@ -73,10 +73,12 @@ fn commands_work_through_the_admin_port_or_say_why_not() {
     remote.check("status", 3, "cannot be reached");
     remote.token.clear();
     remote.check("status", 2, "needs a token");
-    for endpoint in ["node:3903", "http://node:99999", "http://user:secret@node"] {
+    for endpoint in ["node:3903", "http://node:99999", "http://user@node"] {
         remote.endpoint = endpoint.to_owned();
         remote.check("status", 2, "such as https://");
     }
+    remote.endpoint = "http://user:secret@node".to_owned();
+    remote.check("status", 2, "a URL with a secret");
 }
 
 #[test]

@@ -88,7 +88,10 @@ fn a_killed_node_starts_with_all_its_data_and_its_clients_carry_on() {
             assert!(client.read(pk, "deleted").holds(&[None]) && client.read(pk, "expired").holds(&[None]));
             assert!(client.read(&format!("{part}/tombstones"), "7").holds(&[None]));
             check_followers(&client, pk, state);
-            check_credentials(&client, pk, state);
+            let [valid, revoked] = users(&client, state);
+            valid.get(pk, "plain").expect(200);
+            check_error(&valid.get("other", "plain"), 403, "AccessDenied");
+            check_error(&revoked.get(pk, "plain"), 403, "RevokedToken");
             assert!(client.write(pk, "siblings", state["token"].as_str(), "one").holds(&[Some("one")]));
             client
                 .call(client.put_request(pk, "plain", None, "new").with("if-match", text(&state["etag"])))
@@ -120,16 +123,14 @@ fn check_followers(client: &Client, pk: &str, state: &Value) {
     assert_eq!(follower.until("ready")[0], "reset *");
 }
 
-fn check_credentials(client: &Client, pk: &str, state: &Value) {
-    let [valid, revoked] = ["credentials", "revokedCredentials"].map(|name| {
+/// The clients of the valid and of the revoked temporary credentials.
+fn users(client: &Client, state: &Value) -> [Client; 2] {
+    ["credentials", "revokedCredentials"].map(|name| {
         let mut user = client.clone();
         text(&state[name]["secret"]).clone_into(&mut user.credentials.secret);
         user.session_token = Some(text(&state[name]["sessionToken"]).to_owned());
         user
-    });
-    valid.get(pk, "plain").expect(200);
-    check_error(&valid.get("other", "plain"), 403, "AccessDenied");
-    check_error(&revoked.get(pk, "plain"), 403, "RevokedToken");
+    })
 }
 
 /// Outcomes last for minutes, so the node's clock is set to the time of the recording.
@@ -185,7 +186,10 @@ fn a_plain_and_an_encrypted_continuous_backup_are_restored_into_a_new_cluster() 
                 recorded.as_object_mut().unwrap().remove("created");
                 check_kept(line, &recorded, &succeed(&node, line));
             }
-            check_credentials(&node.client(), "tree/items", &answers["clients"]["tree"]);
+            // A backup has no revocations, so another cluster trusts no earlier credentials.
+            for user in users(&node.client(), &answers["clients"]["tree"]) {
+                check_error(&user.get("tree/items", "plain"), 403, "RevokedToken");
+            }
             home = node.kill();
         }
     }

@@ -12,7 +12,7 @@ use troupe_test_engines::{Cluster, until, with_paused_time};
 const INTERVAL: Duration = Duration::from_millis(ANTI_ENTROPY_INTERVAL_MS);
 
 #[test]
-#[ignore = "slow: three engines compare all their shards for minutes of simulated time"]
+#[ignore = "slow: run `.ci/run`"]
 fn the_others_collect_the_tombstones_of_transactions_and_the_absent_node_brings_nothing_back() {
     with_paused_time(async {
         let cluster = Cluster::start_with_collection(ANTI_ENTROPY_INTERVAL_MS).await;
