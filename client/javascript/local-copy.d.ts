@@ -20,7 +20,10 @@ export interface SyncStatus {
   readonly offline: boolean
   /** The number of items with edits that the store has not confirmed. */
   readonly unsent: number
-  /** Those that the store refuses. They are sent again after an edit or `sync`, when room is freed, and every ten minutes. */
+  /**
+   * Those that the store refuses. They are sent again after an edit, when room is freed, and every ten minutes. `sync` sends
+   * them too, unless they are too large. `revert` gives one up.
+   */
   readonly refused: readonly { readonly sortKey: string; readonly error: SyncError }[]
   /** Why the last attempt failed, or else the last refusal. */
   readonly error: SyncError | undefined
@@ -58,7 +61,12 @@ export class LocalCopy extends EventTarget {
   delete(sortKey: string): Promise<void>
   /** Reads and sets an item in one step, so that no change of another tab or device falls between. `change` must not be async. */
   update(sortKey: string, change: (item: LocalItem) => Value | typeof DELETE): Promise<void>
-  /** Waits until the copy has all that the store had at the call, and every edit is confirmed or refused. It outlasts outages. */
+  /** Discards an item's unsent edits. While they are on their way, it throws `Conflict` with the code `Sent`. */
+  revert(sortKey: string): Promise<void>
+  /**
+   * Waits until the copy has all that the store had at the call, and every edit is confirmed or refused. It outlasts outages
+   * and rate limits, and throws other errors, such as `Denied`.
+   */
   sync(options?: CallOptions): Promise<void>
   /** Ends this tab's use. Calls then throw `InvalidRequest` with the code `Closed`. Unsent edits stay on the disk. */
   close(): void

@@ -7,7 +7,7 @@
 // - Pull. Merge each change of the store into `mine`, and make it the base. If the store has gone back, forget all bases.
 // - Push. One batch writes the items that differ from their bases, and its id into the receipt, each on condition of its ETag.
 
-import { Conflict, DELETE, Denied, InvalidRequest, PreconditionFailed, internal } from './troupe-k2v.js'
+import { Conflict, DELETE, Denied, InvalidRequest, K2VError, PreconditionFailed, Unavailable, internal } from './troupe-k2v.js'
 
 const { Content, Partition, checkKey, checked, encodeValue, isTransient, randomName, write } = internal
 
@@ -28,8 +28,10 @@ const FAREWELL_TIMEOUT = 3_000
 
 /** Begins the sort keys of receipts. A device's receipt holds the id of its last batch. */
 const RECEIPTS = '~copy/'
+/** The refusals that `sync` tries again. */
+const PASSING_REFUSALS = ['QuotaExceeded', 'TooManyConcurrentValues', 'AccessDenied']
 /** The errors that speak against a batch's content, and hold for every copy of its request. */
-const REFUSALS = ['QuotaExceeded', 'EntityTooLarge', 'TooManyConcurrentValues', 'KeyTooLong', 'AccessDenied']
+const REFUSALS = [...PASSING_REFUSALS, 'EntityTooLarge', 'KeyTooLong']
 
 export class LocalCopy extends EventTarget {
   #partition
@@ -88,13 +90,23 @@ export class LocalCopy extends EventTarget {
     await this.#edit(sortKey, (record) => valuesOf(change(this.#itemOf(record))))
   }
 
+  async revert(sortKey) {
+    await this.#edit(sortKey, ({ sent, forgotten, base }) => {
+      if (!sent) return forgotten ?? base
+      throw new Conflict(`the store may have the edit of ${JSON.stringify(sortKey)} already: sync first`, { code: 'Sent' })
+    })
+  }
+
   async sync(options) {
     const { signal } = checked('sync', options, ['signal'])
     const ticket = await this.#disk.write(({ state }) => {
-      state.refused.clear()
+      retry(state, PASSING_REFUSALS)
       return ++state.asked
     })
-    await this.#disk.until(() => this.#disk.state.answered >= ticket, signal)
+    await this.#disk.until(() => this.#disk.state.answered >= ticket || this.#disk.state.failed?.asked >= ticket, signal)
+    if (this.#disk.state.answered >= ticket) return
+    const { name, code, message } = this.#disk.state.failed.error
+    throw new ({ Denied, InvalidRequest, Unavailable }[name] ?? K2VError)(message, { code })
   }
 
   close() {
@@ -150,6 +162,10 @@ export class LocalCopy extends EventTarget {
 function statusOf({ live, offline, unsent, refused, error }) {
   const refusals = [...refused].map(([sortKey, error]) => ({ sortKey, error }))
   return { live, offline, unsent, refused: refusals, error: error ?? refusals.at(-1)?.error }
+}
+
+function retry({ refused }, codes) {
+  for (const [key, { code }] of refused) if (codes.includes(code)) refused.delete(key)
 }
 
 /** What tabs can share of an error. */
@@ -218,13 +234,14 @@ class Syncer {
 
   async run(signal) {
     for (let isNew = true; !signal.aborted; isNew = false) {
+      const { asked } = this.#disk.state
       try {
         await this.#disk.write(({ state }) => Object.assign(state, { leader: this.#id }, isNew && { live: false }))
         await this.#settle(signal)
         await this.#pull(signal)
         await this.#push(signal)
       } catch (error) {
-        if (!signal.aborted) await this.#backOff(error, signal).catch(() => {})
+        if (!signal.aborted) await this.#backOff(error, asked, signal).catch(() => {})
       }
     }
   }
@@ -237,10 +254,11 @@ class Syncer {
     })
   }
 
-  async #backOff(error, signal) {
-    const { asked } = this.#disk.state
+  /** `asked` counts the calls of `sync` from before the attempt. Later ones get an attempt of their own. */
+  async #backOff(error, asked, signal) {
     const failure = { live: false, offline: isTransient(error), error: summaryOf(error) }
-    await this.#write(({ state }) => Object.assign(state, failure)).catch(() => this.#disk.show(failure))
+    const lasting = !failure.offline && error.status !== 429 && { failed: { asked, error: failure.error } }
+    await this.#write(({ state }) => Object.assign(state, failure, lasting)).catch(() => this.#disk.show(failure))
     await this.#disk.until(() => false, signal, (error.retryAfter ?? 0) * 1000)
     const bound = Math.min(BACKOFF.longest, BACKOFF.base * 2 ** this.#failures++)
     await this.#disk.until(() => this.#disk.state.asked > asked, signal, Math.random() * bound)
@@ -580,9 +598,7 @@ class Step {
     const isEdited = !same(record.mine, old.mine)
     if (isEdited || record.unsent !== old.unsent) this.changed.add(record.key)
     if (isEdited || !record.unsent) state.refused.delete(record.key)
-    if (record.base.join().length < old.base.join().length) {
-      for (const [key, { code }] of state.refused) if (code === 'QuotaExceeded') state.refused.delete(key)
-    }
+    if (record.base.join().length < old.base.join().length) retry(state, ['QuotaExceeded'])
     if (record.unsent || record.mine.length || record.forgotten) this.#items.put(record)
     else this.#items.delete(record.key)
   }

@@ -559,7 +559,7 @@ class Content {
     checkCount('value', arguments, 0)
     if (this.values.length <= 1) return this.values[0]
     const what = `${JSON.stringify(this.sortKey)} has ${this.values.length} concurrent values`
-    throw new Conflict(`${what}: use \`values\` or \`resolve\``)
+    throw new Conflict(`${what}: use \`values\`, or write one`)
   }
 
   text() {
@@ -1165,7 +1165,7 @@ const OPTIONS = {
   conflictsOnly: BOOLEAN,
   cost: { ...COUNT, narrows: true },
   credentials: {
-    what: 'a function, or an object with `accessKeyId` and `secretAccessKey`',
+    what: 'a function, or an object with `accessKeyId` (not a URL) and `secretAccessKey`',
     test: (value) => typeof value === 'function' || isCredentials(value),
     narrows: true,
   },
@@ -1326,7 +1326,7 @@ function isPositive(value) {
 }
 
 function isCredentials(value) {
-  return isName(value?.accessKeyId) && isName(value.secretAccessKey)
+  return isName(value?.accessKeyId) && !value.accessKeyId.includes('://') && isName(value.secretAccessKey)
 }
 
 /** Whether this is an object of no class. It may come from another frame, which has its own `Object`. */
@@ -1589,7 +1589,7 @@ class Caller {
     const provide = async (signal) => {
       const credentials = await this.#source({ signal })
       if (isCredentials(credentials)) return credentials
-      throw new TypeError('their function must return `accessKeyId` and `secretAccessKey`')
+      throw new TypeError('their function must return `accessKeyId` (not a URL) and `secretAccessKey`')
     }
     this.#credentials ??= within(this.#timeout, undefined, provide).catch((cause) => {
       this.#credentials = undefined

@@ -51,6 +51,12 @@ test('signatures are those of the vectors', async () => {
   }
 })
 
+test('an access key id that is a URL is refused, and not shown', () => {
+  const credentials = { ...KEY, accessKeyId: 'k2v://id:hush@host/b' }
+  const isDiscreet = (error) => error instanceof InvalidRequest && !inspect(error).includes('hush')
+  assert.throws(() => new Bucket({ bucket: 'b', endpoints: 'http://one', credentials }), isDiscreet)
+})
+
 test('connection URLs are those of the vectors', async () => {
   const now = Date.now
   Date.now = () => 2e12

@@ -34,6 +34,13 @@ OK = b"HTTP/1.1 200 OK\r\nconnection: close\r\n"
 EMPTY_TAKE = b'\r\n{"items": []}'
 
 
+class Secrets(unittest.TestCase):
+    def test_an_access_key_id_that_is_a_url_is_refused_and_not_shown(self) -> None:
+        with self.assertRaises(k2v.InvalidRequest) as caught:
+            k2v.Credentials("k2v://id:hush@host/b", "x")
+        self.assertNotIn("hush", str(caught.exception))
+
+
 class Protocol(unittest.TestCase):
     def serve(self, answer: Callable[[bytes], Iterable[bytes]], tls: ssl.SSLContext | None = None) -> str:
         """The address of a server that answers the body of each request with these bytes, and closes."""

@@ -40,6 +40,8 @@ const application = {
     await Promise.all(Object.entries(values).map(([key, value]) => (value === null ? copy.delete(key) : copy.set(key, value))))
   },
 
+  revert: (key) => copy.revert(key),
+
   entries: async () => Object.fromEntries((await copy.entries()).map(([key, item]) => [key, item.texts().sort()])),
 
   status() {

@@ -49,6 +49,9 @@ class Application:
         for key, value in values.items():
             self.copy.delete(key) if value is None else self.copy.set(key, value)
 
+    def revert(self, key):
+        self.copy.revert(key)
+
     def entries(self):
         return {key: sorted(value.decode() for value in item.values) for key, item in self.copy.entries()}
 

@@ -45,7 +45,7 @@ class Device:
         return result
 
     def sync(self) -> dict[str, list[str]]:
-        assert self.call("sync", WAIT_SECONDS_MAX), f"{self.name} does not sync: {self.call('status')}"
+        assert self.call("sync", WAIT_SECONDS_MAX) is True, f"{self.name} does not sync: {self.call('status')}"
         return self.call("entries")
 
     def restart(self) -> None:

@@ -70,7 +70,7 @@ class User:
         self.log: list[str] = []
 
     def credentials(self, **limits) -> dict:
-        key = self.store.bucket.delegate(prefix=self.prefix, **{"expires_in": 3600, "write": True, **limits})
+        key = self.store.bucket.delegate(**{"prefix": self.prefix, "expires_in": 3600, "write": True, **limits})
         return {
             "accessKeyId": key.access_key_id,
             "secretAccessKey": key.secret_access_key,
@@ -113,6 +113,7 @@ class Link:
         self.releases_at_watch = False
         self.late: list[tuple] = []
         self.events = b""
+        self.bytes_sent = 0
         self.lock = threading.Lock()
         nodes = [f"127.0.0.1:{port}" for port in user.store.k2v_ports]
         self.servers = [proxy.serve(LinkProxy, node=node, link=self, **LinkProxy.state()) for node in nodes]
@@ -146,6 +147,7 @@ class LinkProxy(proxy.FaultyProxy):
 
     def body(self) -> bytes:
         self.content = super().body()
+        self.server.link.bytes_sent += len(self.content)
         return self.content
 
     def fault(self) -> str:

@@ -1,13 +1,14 @@
 """What the game leaves to chance or does not try. A story gets functions that make devices, of the kinds in `ALL`."""
 
 from .devices import BrowserDevice, Device
-from .store import User, wait_until
+from .store import WAIT_SECONDS_MAX, User, wait_until
 
 ALL = {}
 SAMPLE = [
     "a_lost_answer_or_a_late_request_and_a_reload_double_nothing",
     "without_a_merge_both_values_stay_until_a_device_chooses",
     "a_refused_item_is_reported_and_kept_and_holds_up_no_other",
+    "sync_raises_what_is_no_outage",
 ]
 
 
@@ -57,6 +58,7 @@ def a_lost_answer_or_a_late_request_and_a_reload_double_nothing(user: User, kind
         interrupt(device, fault, "set", {fault: "tea and mi"})
         if fault == "lose":
             wait_until("the batch is applied", lambda: "lose" in user.items())
+        assert device.call("revert", fault) == "Sent"
         device.call("set", {fault: "tea and milk"})
         device.restart()
         device.link.releases_at_watch = True
@@ -113,8 +115,28 @@ def a_refused_item_is_reported_and_kept_and_holds_up_no_other(user: User, kind) 
     status = device.call("status")
     assert status["refused"] == {"b": "EntityTooLarge", long_key: "KeyTooLong"}
     assert status["unsent"] == 2 and status["error"] in status["refused"].values()
-    device.call("set", {"b": "small", long_key: None})
+    device.link.bytes_sent = 0
+    device.sync()
+    assert device.link.bytes_sent < 2**20
+    device.call("set", {"a": "v" * (2**20 + 1)})
+    device.sync()
+    device.call("revert", "a")
+    device.call("revert", long_key)
+    device.call("set", {"b": "small"})
     wait_until("the edit is sent", lambda: "b" in user.items())
+    assert device.sync() == user.items() == {"a": ["small"], "b": ["small"], "z": ["small"]}
+
+
+@for_each_kind
+def sync_raises_what_is_no_outage(user: User, kind) -> None:
+    device = kind(limits={"prefix": "u/another/"})
+    device.open()
+    device.call("set", {"milk": "kept"})
+    for tab in (0, 1):
+        assert device.call("sync", WAIT_SECONDS_MAX, tab=tab) == "AccessDenied"
+    device.limits = {}
+    device.restart()
+    assert device.sync() == user.items() == {"milk": ["kept"]}
 
 
 @for_each_kind

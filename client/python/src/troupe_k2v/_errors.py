@@ -73,4 +73,4 @@ class LockLost(K2VError):
 
 
 class Conflict(K2VError):
-    """An item has several live values where one was asked for. Look at `values`, or call `resolve`."""
+    """An item has several live values where one was asked for. Look at `values`, or write one in their place."""

@@ -40,7 +40,7 @@ class Content:
     def value(self) -> bytes | None:
         """The only live value, or `None`. Raises `Conflict` if there are several."""
         if len(self.values) > 1:
-            raise Conflict(f"{self.sort_key!r} has {len(self.values)} concurrent values: use `values` or `resolve`")
+            raise Conflict(f"{self.sort_key!r} has {len(self.values)} concurrent values: use `values`, or write one")
         return self.values[0] if self.values else None
 
     def text(self) -> str | None:

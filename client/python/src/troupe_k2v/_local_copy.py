@@ -30,7 +30,7 @@ from ._arguments import DELETE, Delete
 from ._asyncio import AsyncPartition, as_method
 from ._calls import backoff, is_transient
 from ._effects import Steps
-from ._errors import Conflict, Denied, InvalidRequest, K2VError, PreconditionFailed
+from ._errors import Conflict, Denied, InvalidRequest, K2VError, PreconditionFailed, Unavailable
 from ._items import Change, Content, Item, Value, Write, encode_value
 from ._partition import BasePartition
 from ._transaction import Op
@@ -38,10 +38,17 @@ from ._transaction import Op
 RECEIPTS = "~copy/"
 """Begins the sort keys of receipts. A device's receipt holds the id of its last batch."""
 
-REFUSALS = ("QuotaExceeded", "EntityTooLarge", "TooManyConcurrentValues", "KeyTooLong", "AccessDenied")
+PASSING_REFUSALS = ("QuotaExceeded", "TooManyConcurrentValues", "AccessDenied")
+"""The refusals that `sync` tries again."""
+
+REFUSALS = (*PASSING_REFUSALS, "EntityTooLarge", "KeyTooLong")
 """The errors that speak against a batch's content, and hold for every copy of its request."""
 
-SCHEMA = """
+APPLICATION_ID = int.from_bytes(b"K2Vc")
+"""Marks an SQLite file as a copy."""
+
+SCHEMA = f"""
+    PRAGMA application_id = {APPLICATION_ID};
     PRAGMA synchronous = EXTRA;
     PRAGMA secure_delete = FAST;
     CREATE TABLE IF NOT EXISTS state (id INTEGER PRIMARY KEY, json TEXT NOT NULL);
@@ -83,7 +90,10 @@ class SyncStatus:
     unsent: int
     """The number of items with edits that the store has not confirmed."""
     refused: dict[str, SyncError]
-    """Those that the store refuses. They are sent again after an edit or `sync`, when room is freed, and at times."""
+    """Those that the store refuses. They are sent again after an edit, when room is freed, and at times.
+
+    `sync` sends them too, unless they are too large. `revert` gives one up.
+    """
     error: SyncError | None
     """Why the last attempt failed, or else the last refusal."""
 
@@ -110,7 +120,7 @@ class LocalCopy:
         on_change: Callable[[set[str] | None], object] | None = None,
         background: bool = True,
     ) -> Self:
-        """Opens or creates the file, and waits for no node. Without `background`, it syncs only during `sync`.
+        """Opens or creates a file of its own, and waits for no node. Without `background`, it syncs only during `sync`.
 
         `merge(base, mine, theirs)` decides an item that both sides have changed, even to the same value. A side that is
         deleted does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes. If it
@@ -123,7 +133,11 @@ class LocalCopy:
         for name, function in (("merge", merge), ("on_change", on_change)):
             if function is not None:
                 arguments.function(name, function)
-        disk = Disk(Path(path).resolve(), partition.key)
+        file = Path(path).expanduser().resolve()
+        try:
+            disk = Disk(file, partition.key)
+        except sqlite3.Error as error:
+            raise InvalidRequest(f"{file} cannot be opened: {error}") from error
         return cls(disk, Syncer(AsyncPartition(partition._caller, partition.key), disk, merge, on_change, background))
 
     @property
@@ -154,35 +168,52 @@ class LocalCopy:
             record = step.record(sort_key)
             step.store(record, replace(record, mine=values_of(change(self._item(record)))))
 
+    def revert(self, sort_key: str) -> None:
+        """Discards an item's unsent edits. While they are on their way, it raises `Conflict` with the code `Sent`."""
+        with self._disk.step() as step:
+            record = step.record(arguments.key("the sort key", sort_key))
+            if record.sent is not None:
+                raise Conflict(f"the store may have the edit of {sort_key!r} already: sync first", code="Sent")
+            step.store(record, replace(record, mine=record.forgotten or record.base))
+
     def sync(self, timeout: float | None = None) -> bool:
         """Waits until the copy has all that the store had at the call, and every edit is confirmed or refused.
 
-        It outlasts outages. The result is false if `timeout` seconds pass first, and the copy then goes on trying.
+        It outlasts outages and rate limits, and raises other errors, such as `Denied`. The result is false if `timeout`
+        seconds pass first. After either, only a copy with `background` goes on trying.
         """
+        if threading.current_thread() is self._syncer.thread:
+            raise InvalidRequest("`on_change` and `merge` must not call `sync`, which would wait for them")
         with self._disk.step() as step:
-            step.state.refused.clear()
+            step.state.retry(*PASSING_REFUSALS)
             ticket = step.state.asked = step.state.asked + 1
-        return self._disk.wait_for(lambda state: state.answered >= ticket, timeout)
+        state = self._disk.wait_for(lambda state: max(state.answered, state.failed) >= ticket, timeout)
+        if state.answered < ticket <= state.failed:
+            raise error_of(*state.failure)
+        return state.answered >= ticket
 
     def close(self) -> None:
         """Calls then raise `InvalidRequest` with the code `Closed`. Unsent edits stay in the file."""
         self._disk.close()
-        self._syncer.join()
+        if threading.current_thread() is not self._syncer.thread:
+            self._syncer.thread.join()
 
     def erase(self, *, discard_unsent: bool = False) -> None:
         """Removes the file, and closes the copy in all processes. The store keeps its items.
 
+        A file to which the application has added tables stays, with only those filled.
         If edits are unsent, it raises `Conflict` with the code `Unsent`, unless it is told to discard them.
         """
         with self._disk.step() as step:
             if (unsent := step.state.unsent) and not discard_unsent:
                 message = f"only this device has the edits of {unsent} items: sync, or pass discard_unsent=True"
                 raise Conflict(message, code="Unsent")
-            step.erase()
+            is_shared = step.erase()
         self._syncer.deletes_receipt = step.state.receipt_etag != "absent" or bool(step.state.batch_keys)
         self.close()
-        for path in (self._disk.path, self._disk.lock_path):
-            path.unlink(missing_ok=True)
+        self._disk.lock_path.unlink(missing_ok=True)
+        if not is_shared:
+            self._disk.path.unlink(missing_ok=True)
 
     def __enter__(self) -> Self:
         return self
@@ -205,6 +236,11 @@ def content_of(partition_key: str, sort_key: str, values: Values) -> Content:
 
 def summary_of(error: Exception) -> list[str]:
     return [type(error).__name__, error.code if isinstance(error, K2VError) else "", str(error)]
+
+
+def error_of(name: str, code: str, message: str) -> K2VError:
+    kinds = {kind.__name__: kind for kind in (Denied, InvalidRequest, Unavailable)}
+    return kinds.get(name, K2VError)(message, code=code)
 
 
 def reconcile(base: Values, mine: Values, theirs: Values, merge: Callable[..., Values] | None) -> Values:
@@ -278,11 +314,17 @@ class State:
     asked: int = 0
     answered: int = 0
     """The calls of `sync` that have begun, and those that may end."""
+    failed: int = 0
+    failure: list[str] = field(default_factory=list)
+    """Those that raise, and what."""
     unsent: int = 0
     refused: dict[str, list[str]] = field(default_factory=dict)
     live: bool = False
     offline: bool = False
     error: list[str] | None = None
+
+    def retry(self, *codes: str) -> None:
+        self.refused = {key: error for key, error in self.refused.items() if error[1] not in codes}
 
     def status(self) -> SyncStatus:
         refused = {key: SyncError(*error) for key, error in self.refused.items()}
@@ -317,7 +359,7 @@ class Step:
         if new.mine != old.mine or not new.is_unsent:
             state.refused.pop(new.key, None)
         if sum(map(len, new.base)) < sum(map(len, old.base)):
-            state.refused = {key: error for key, error in state.refused.items() if error[1] != "QuotaExceeded"}
+            state.retry("QuotaExceeded")
         if new.is_unsent or new.mine or new.forgotten:
             row = [new.key, new.is_unsent, json.dumps(vars(new))]
             self._database.execute("REPLACE INTO items VALUES (?, ?, ?)", row)
@@ -332,10 +374,12 @@ class Step:
         self.state.receipt_etag = "absent"
         self.state.awaited = []
 
-    def erase(self) -> None:
+    def erase(self) -> bool:
+        """Returns whether the file has tables of others."""
         self._database.execute("DELETE FROM items")
         self._database.execute("DELETE FROM state")
         self.is_erased = True
+        return any(self._database.execute("SELECT 1 FROM sqlite_master WHERE tbl_name NOT IN ('items', 'state')"))
 
 
 class Disk:
@@ -345,17 +389,26 @@ class Disk:
         self.path = path
         self.lock_path = path.with_name(f"{path.name}-lock")
         self.is_closed = False
+        self.waiters = 0
+        """This process's calls of `sync`."""
         self.on_step: Callable[[set[str] | None], object] = lambda _: None
         self._condition = threading.Condition()
         self._database = sqlite3.connect(path, limits.COPY_BUSY_MAX, isolation_level=None, check_same_thread=False)
-        self._database.executescript(SCHEMA)
-        fresh = State(partition_key, RECEIPTS + os.urandom(16).hex())
-        self._database.execute("INSERT OR IGNORE INTO state VALUES (0, ?)", [json.dumps(vars(fresh))])
-        self.state = self._load() or fresh
-        """As of this process's last transaction."""
-        if self.state.partition_key != partition_key:
-            self.close()
-            raise InvalidRequest(f"{path} is the copy of another partition")
+        try:
+            marks = "SELECT application_id, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"
+            owner, tables = self._database.execute(marks).fetchone()
+            if owner != APPLICATION_ID and (owner or tables):
+                raise InvalidRequest(f"{path} is another database: give the copy a file of its own")
+            self._database.executescript(SCHEMA)
+            fresh = State(partition_key, RECEIPTS + os.urandom(16).hex())
+            self._database.execute("INSERT OR IGNORE INTO state VALUES (0, ?)", [json.dumps(vars(fresh))])
+            self.state = self._load() or fresh
+            """As of this process's last transaction."""
+            if self.state.partition_key != partition_key:
+                raise InvalidRequest(f"{path} is the copy of another partition")
+        except BaseException:
+            self._database.close()
+            raise
 
     @contextmanager
     def step(self, *, writes: bool = True) -> Iterator[Step]:
@@ -384,15 +437,25 @@ class Disk:
             self._condition.notify_all()
             self.on_step(keys)
 
-    def wait_for(self, test: Callable[[State], bool], timeout: float | None) -> bool:
+    def wait_for(self, test: Callable[[State], bool], timeout: float | None) -> State:
+        timeout = timeout and min(timeout, threading.TIMEOUT_MAX)
         with self._condition:
-            holds = self._condition.wait_for(lambda: self.is_closed or test(self.state), timeout)
-            self._check_open()
-            return holds
+            try:
+                self._add_waiters(1)
+                self._condition.wait_for(lambda: self.is_closed or test(self.state), timeout)
+            finally:
+                self._add_waiters(-1)
+            return self.state
+
+    def _add_waiters(self, count: int) -> None:
+        self.waiters += count
+        self._check_open()
+        self.on_step(set())
 
     def close(self) -> None:
         with self._condition:
             if not self.is_closed:
+                self._check_open()
                 self.is_closed = True
                 self._database.close()
                 self.show(replace(self.state, live=False, error=summary_of(self._closed_error())), set())
@@ -404,6 +467,8 @@ class Disk:
     def _check_open(self) -> None:
         if self.is_closed:
             raise self._closed_error()
+        if self._database.in_transaction:
+            raise InvalidRequest("`merge` and the function of `update` must not use the copy")
 
     def _closed_error(self) -> InvalidRequest:
         return InvalidRequest("the local copy was closed or erased: open it again", code="Closed")
@@ -450,13 +515,10 @@ class Syncer:
         if self._take_over():
             self._lock.rollback()
         loop = asyncio.new_event_loop()
-        disk.on_step = lambda keys: loop.call_soon_threadsafe(self._announce, keys)
-        self._thread = threading.Thread(target=self._main, args=[loop], name=f"copy of {partition.key}", daemon=True)
-        self._thread.start()
-
-    def join(self) -> None:
-        if threading.current_thread() is not self._thread:
-            self._thread.join()
+        # `is_closed` is read here, so that only the disk's last call ends the loop.
+        disk.on_step = lambda keys: loop.call_soon_threadsafe(self._announce, keys, disk.is_closed)
+        self.thread = threading.Thread(target=self._main, args=[loop], name=f"copy of {partition.key}", daemon=True)
+        self.thread.start()
 
     def _main(self, loop: asyncio.AbstractEventLoop) -> None:
         with closing(self._lock), asyncio.Runner(loop_factory=lambda: loop) as runner:
@@ -475,9 +537,9 @@ class Syncer:
             with suppress(K2VError, TimeoutError):
                 await asyncio.wait_for(self._partition.delete(self._disk.state.receipt), limits.COPY_FAREWELL_TIMEOUT)
 
-    def _announce(self, keys: set[str] | None) -> None:
+    def _announce(self, keys: set[str] | None, is_last: bool) -> None:
         self._stirred.set()
-        if self._disk.is_closed:
+        if is_last:
             self._closed.set()
         before, self._status = self._status, self._disk.state.status()
         if self._on_change and (keys != set() or self._status != before):
@@ -493,8 +555,8 @@ class Syncer:
                     self._stirred.clear()
                     await self._stirred.wait()
 
-    def _is_wanted(self, state: State) -> bool:
-        return self._background or state.answered < state.asked
+    def _is_wanted(self) -> bool:
+        return self._background or self._disk.waiters > 0
 
     def _take_over(self) -> bool:
         """False while another process syncs."""
@@ -509,27 +571,38 @@ class Syncer:
         return True
 
     async def _lead(self) -> None:
+        """Syncs while that is wanted. Then it breaks off, as a crash would."""
+        while True:
+            await self._until(lambda _: self._is_wanted(), None)
+            async with asyncio.TaskGroup() as tasks:
+                repeating = tasks.create_task(self._repeat())
+                await self._until(lambda _: not self._is_wanted(), None)
+                repeating.cancel()
+            self._lock.rollback()
+
+    async def _repeat(self) -> None:
         while not self._disk.is_closed:
+            asked = self._disk.state.asked
             try:
-                if not self._is_wanted(self._disk.state):
-                    self._lock.rollback()
-                    await self._until(self._is_wanted, None)
-                elif self._take_over():
+                if self._take_over():
                     await self._settle()
                     await self._pull()
                     await self._push()
                 else:
                     await asyncio.sleep(limits.COPY_POLL_PAUSE)
             except Exception as error:
-                await self._back_off(error)
+                await self._back_off(error, asked)
 
-    async def _back_off(self, error: Exception) -> None:
-        asked, offline = self._disk.state.asked, isinstance(error, K2VError) and is_transient(error)
+    async def _back_off(self, error: Exception, asked: int) -> None:
+        """`asked` counts the calls of `sync` from before the attempt. Later ones get an attempt of their own."""
+        offline = isinstance(error, K2VError) and is_transient(error)
         try:
             with self._disk.step() as step:
                 step.state.live = False
                 step.state.offline = offline
                 step.state.error = summary_of(error)
+                if not offline and getattr(error, "status", None) != 429:
+                    step.state.failed, step.state.failure = asked, summary_of(error)
         except (sqlite3.Error, InvalidRequest):
             LOG.log(logging.DEBUG if self._disk.is_closed else logging.ERROR, "the local copy cannot sync: %r", error)
         self._failures += 1
@@ -559,7 +632,7 @@ class Syncer:
         self._finish(is_applied, changed)
 
     async def _pull(self) -> None:
-        """Applies the store's changes, until the copy has caught up and there is a reason to push or to disconnect."""
+        """Applies the store's changes, until the copy has caught up and there is a reason to push or to reconnect."""
 
         async def listen() -> None:
             async for change in self._partition.watch(since=self._disk.state.cursor, prune=True, on_interruption=fail):
@@ -567,8 +640,7 @@ class Syncer:
                 self._stirred.set()
 
         def is_due(state: State) -> bool:
-            has_work = not state.cursor or state.unsent > len(state.refused) or state.asked > asked
-            return is_ready and (has_work or not self._is_wanted(state))
+            return is_ready and (not state.cursor or state.unsent > len(state.refused) or state.asked > asked)
 
         inbox: list[Change] = []
         asked, is_ready = self._disk.state.asked, False
@@ -637,7 +709,7 @@ class Syncer:
         step.store(record, Record(key, mine, theirs, etag, expires=bool(item and any(item.expires))))
 
     async def _push(self) -> None:
-        if not self._is_wanted(self._disk.state):
+        if not self._is_wanted():
             return
         with self._disk.step() as step:
             writes = self._prepare(step)

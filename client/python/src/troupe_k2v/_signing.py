@@ -27,7 +27,8 @@ class Credentials:
     session_token: str | None = field(default=None, repr=False)
 
     def __post_init__(self) -> None:
-        arguments.key("access_key_id", self.access_key_id)
+        if "://" in arguments.key("access_key_id", self.access_key_id):
+            raise InvalidRequest("access_key_id is a URL: pass that to `Bucket.from_url`")
         arguments.key("secret_access_key", self.secret_access_key)
         if self.session_token is not None:
             arguments.key("session_token", self.session_token)

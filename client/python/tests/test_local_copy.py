@@ -1,0 +1,117 @@
+"""What `LocalCopy` does without a node. tests/python_js/local_copy tries the rest."""
+
+import math
+import os
+import queue
+import socket
+import sqlite3
+import tempfile
+import threading
+import unittest
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import troupe_k2v as k2v
+
+KEY = k2v.Credentials("id", "secret")
+WAIT_SECONDS_MAX = 30
+
+
+class WithoutANode(unittest.TestCase):
+    def setUp(self) -> None:
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
+        self.file = self.folder / "copy.db"
+        self.silent = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        self.silent.settimeout(WAIT_SECONDS_MAX)
+
+    def open(self, path: Path | str, credentials: Any = KEY, **options: Any) -> k2v.LocalCopy:
+        bucket = k2v.Bucket("b", f"http://127.0.0.1:{self.silent.getsockname()[1]}", credentials, timeout=600)
+        return self.enterContext(k2v.LocalCopy.open(bucket["p"], path, background=False, **options))
+
+    def sql(self, statement: str) -> list[Any]:
+        with closing(sqlite3.connect(self.file, isolation_level=None)) as database:
+            return database.execute(statement).fetchall()
+
+    def test_a_foreign_database_is_refused_and_unchanged(self) -> None:
+        self.sql("CREATE TABLE items (name)")
+        before = self.file.read_bytes()
+        self.assertRaisesRegex(k2v.InvalidRequest, "another database", self.open, self.file)
+        self.assertEqual(self.file.read_bytes(), before)
+
+    def test_erase_spares_tables_that_were_added(self) -> None:
+        copy = self.open(self.file)
+        copy.set("milk", "2 litres")
+        self.sql("CREATE TABLE own AS SELECT 1")
+        copy.erase(discard_unsent=True)
+        self.assertEqual(self.sql("SELECT * FROM own"), [(1,)])
+        self.assertEqual(self.open(self.file).entries(), [])
+
+    def test_errors_name_the_path_and_a_tilde_is_the_home(self) -> None:
+        self.file.write_text("no database" * 100)
+        for path in (self.file, self.folder / "missing/copy.db"):
+            with self.assertRaises(k2v.InvalidRequest) as caught:
+                self.open(path)
+            self.assertIn(str(path), str(caught.exception))
+        with mock.patch.dict(os.environ, HOME=str(self.folder)):
+            self.open("~/home.db")
+        self.assertTrue((self.folder / "home.db").exists())
+
+    def test_an_earlier_announcement_does_not_end_the_thread_under_close(self) -> None:
+        copy = self.open(self.file)
+        disk, announce = copy._disk, copy._disk.on_step
+        is_closing = threading.Event()
+
+        def late(keys: set[str] | None) -> None:
+            is_closing.set()
+            copy._syncer.thread.join(0.5)
+            announce(keys)
+
+        copy._syncer._on_change = lambda _: is_closing.wait(WAIT_SECONDS_MAX)
+        copy.set("holds up the thread", "x")
+        copy.set("is announced while it closes", "x")
+        disk.on_step = late
+        copy.close()
+
+    def test_sync_raises_denied_even_without_an_end(self) -> None:
+        def signed_out() -> k2v.Credentials:
+            raise k2v.Denied("signed out")
+
+        copy = self.open(self.file, signed_out)
+        for timeout in (WAIT_SECONDS_MAX, math.inf):
+            self.assertRaisesRegex(k2v.Denied, "signed out", copy.sync, timeout)
+
+    def test_without_background_a_timeout_ends_the_request(self) -> None:
+        self.assertFalse(self.open(self.file).sync(1))
+        with self.silent.accept()[0] as connection:
+            connection.settimeout(WAIT_SECONDS_MAX)
+            while connection.recv(4096):
+                pass
+        self.silent.settimeout(0.5)
+        self.assertRaises(TimeoutError, self.silent.accept)
+
+    def test_sync_in_on_change_raises(self) -> None:
+        outcomes: queue.Queue[object] = queue.Queue()
+
+        def on_change(_: object) -> None:
+            try:
+                outcomes.put(copy.sync(0))
+            except k2v.InvalidRequest as error:
+                outcomes.put(error)
+
+        copy = self.open(self.file, on_change=on_change)
+        copy.set("milk", "2 litres")
+        self.assertIsInstance(outcomes.get(timeout=WAIT_SECONDS_MAX), k2v.InvalidRequest)
+
+    def test_the_function_of_update_cannot_use_the_copy(self) -> None:
+        copy = self.open(self.file)
+        for use in (lambda _: copy.get("tea"), lambda _: copy.close()):
+            self.assertRaisesRegex(k2v.InvalidRequest, "must not use the copy", copy.update, "milk", use)
+        self.assertEqual(copy.entries(), [])
+
+    def test_a_conflict_recommends_only_what_a_copy_has(self) -> None:
+        item = self.open(self.file).get("drink")
+        with self.assertRaises(k2v.Conflict) as caught:
+            k2v.LocalItem(**{**vars(item), "values": (b"milk", b"tea")}).text()
+        self.assertNotIn("resolve", str(caught.exception))
