@@ -290,7 +290,7 @@ fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock
         assert_eq!((answer.status, answer.header("x-troupe-applied")), (503, Some("no")), "{answer}");
     }
     let revoke = ["key", "revoke", &key, "--bucket", BUCKET, "--prefix", "u/"];
-    let refusal = clocked.cluster.try_command(0, &revoke).text();
+    let refusal = clocked.cluster.try_command(0, &revoke).err;
     assert!(refusal.contains("cannot trust its clock"), "{refusal}");
     clocked.cluster.command(0, &["key", "set", &key, "--expires-in", "1h"]);
     assert_eq!(
@@ -303,6 +303,27 @@ fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock
     wait_until_shown(&client, true);
     put(&client, "new", "ttl", TTL_S);
     clocked.cluster.command(0, &revoke);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_restore_takes_the_newest_backup_while_a_step_of_the_clock_is_distrusted() {
+    let mut clocked = Clocked::start(1);
+    let home = Home::new();
+    let repository = home.path().join("repository").display().to_string();
+    let back_up = |clocked: &Clocked, sk| {
+        clocked.cluster.client(0).write("pk", sk, None, "v");
+        clocked.cluster.command(0, &["backup", "create", &repository]);
+    };
+    clocked.restart(0, BEHIND);
+    clocked.trust(0);
+    back_up(&clocked, "old");
+    clocked.jump(0, "+0");
+    back_up(&clocked, "new");
+    clocked
+        .cluster
+        .command(0, &["backup", "restore", &repository, "--bucket", BUCKET, "--mode", "exact", "--yes"]);
+    assert!(clocked.cluster.client(0).read("pk", "new").holds(&[Some("v")]));
 }
 
 #[test]

@@ -36,6 +36,9 @@ use troupe_control::Alias;
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
 
+const FROM_THE_FUTURE: &str = "Backups that are dated in the future were passed over, and may be newer. Check the nodes' \
+    clocks, or choose one of `troupe backup list` with --at.";
+
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
 
@@ -129,7 +132,8 @@ impl<'a> Restore<'a> {
     ) -> LocalBoxFuture<'a, Result<Restore<'a>, BackupError>> {
         Box::pin(async move {
             let Description { cluster: id, now_ms, catalog: present } = cluster.describe(false).await?;
-            let now = BackupTime(now_ms);
+            // The time that dates backups. It is later than `now_ms` while a node distrusts a step of its clock.
+            let now = BackupTime(cluster.ask(Request::Now).await?);
             let at = options.at.map(|at| match at {
                 RestoreTime::At(time) => time,
                 RestoreTime::Ago(span) => now.minus(span),
@@ -161,10 +165,11 @@ impl<'a> Restore<'a> {
                     report,
                 };
                 let is_origin = repository.cluster.get() == Some(id);
-                restore.prepare(&backup, catalog, is_origin, now).await?;
-                if options.bucket.is_none()
-                    && repository.manifests(at).try_next().await? != Some(backup.manifest)
-                {
+                restore.prepare(&backup, catalog, is_origin, BackupTime(now_ms)).await?;
+                let newest = repository.manifests(at).try_next().await?;
+                if at.is_none() && newest.is_some_and(|newest| newest.time > now.plus(CLOCK_SKEW_MAX)) {
+                    restore.report.warnings.push(FROM_THE_FUTURE.to_owned());
+                } else if options.bucket.is_none() && newest != Some(backup.manifest) {
                     restore.report.warnings.push(NEWER_BUCKETS.to_owned());
                 }
                 restore.warn_of_source(&backup, is_origin).await?;

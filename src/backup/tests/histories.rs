@@ -79,7 +79,8 @@ async fn a_backup_from_the_future_hides_no_other_history_and_a_deleted_mark_hide
     original.copy().create().await.unwrap();
     assert!(matches!(original.create().await, Err(BackupError::Diverged(_))));
     original.repository.delete(&[Name::Fork]).await.unwrap();
-    assert!(warnings(&original).await.contains("does not remember"));
+    let warnings = warnings(&original).await;
+    assert!(warnings.contains("does not remember") && warnings.contains("dated in the future"), "{warnings}");
 }
 
 #[tokio::test(start_paused = true)]
