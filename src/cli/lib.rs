@@ -170,8 +170,9 @@ impl Cli {
 
 /// Runs the command that the arguments of this process name.
 pub fn main(program: Program) -> ExitCode {
-    // Any error about such an argument would repeat it.
-    for argument in std::env::args_os() {
+    // Any error about such an argument or path would repeat it.
+    let paths = ["TROUPE_CONFIG_FILE", "GARAGE_CONFIG_FILE", "TROUPE_METADATA_DIR"].map(std::env::var_os);
+    for argument in std::env::args_os().chain(paths.into_iter().flatten()) {
         let secret = match &*argument.to_string_lossy() {
             text if backup::holds_private_key(text) => {
                 "a private key of age: name its file with --identity instead"
@@ -181,7 +182,7 @@ pub fn main(program: Program) -> ExitCode {
             }
             _ => continue,
         };
-        eprintln!("error: an argument holds {secret}");
+        eprintln!("error: an argument or a path holds {secret}");
         return ExitCode::from(2);
     }
     let command = definitions().version(&*program.version().leak());
