@@ -263,7 +263,7 @@ fn connection_urls_are_those_of_the_vectors() {
 fn a_url_in_the_wrong_place_is_refused_without_its_secret() {
     const URL: &str = "k2v://GK1:hush@localhost:1/bucket";
     let program = Program::nowhere().with("K2V_ENDPOINT", "http://localhost:1").with("K2V_BUCKET", "b");
-    let program = program.with("AWS_ACCESS_KEY_ID", "GK1").with("AWS_SECRET_ACCESS_KEY", "s");
+    let program = program.with("AWS_ACCESS_KEY_ID", "GK1").with("AWS_SECRET_ACCESS_KEY", "unrelated-secret");
     let lines =
         ["", "doctor ", "ls ", "ls --endpoint=", "copy --to-profile "].map(|line| format!("{line}{URL}"));
     let mut runs: Vec<_> = lines.iter().map(|line| program.run(line)).collect();
