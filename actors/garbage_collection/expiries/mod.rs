@@ -77,7 +77,7 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
         let soon = WallMs(now.0.saturating_add(EXPIRY_IDLE_INTERVAL_MS + EXPIRY_PASS_INTERVAL_MS));
         let is_idle = announcer.is_none() && is_any_due(&**shards.store(), soon) == Ok(false);
         let pause_ms = if is_idle { EXPIRY_IDLE_INTERVAL_MS } else { EXPIRY_PASS_INTERVAL_MS };
-        Some(Duration::from_millis(pause_ms).saturating_sub(began.elapsed()))
+        Some((began + Duration::from_millis(pause_ms)).saturating_duration_since(monotonic_now()))
     })
     .await;
 }
