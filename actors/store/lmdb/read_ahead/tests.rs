@@ -67,14 +67,19 @@ fn scan(view: &impl RowView, (low, high): (u32, u32), is_descending: bool, rows:
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
-    let (tree, _dir) = cold_tree(|_| 200);
-    let view = tree.view().unwrap();
-    let before = pages_read();
-    assert!(view.row(Keyspace::Items, &key(5000)).unwrap().is_some());
-    assert!((1..=4).contains(&(pages_read() - before)), "{} pages", pages_read() - before);
-    let before = pages_read();
-    assert_eq!(scan(&view, (9000, 9003), false, usize::MAX), 3);
-    assert!(pages_read() - before <= 6, "{} pages", pages_read() - before);
+    let trial = || {
+        let (tree, _dir) = cold_tree(|_| 200);
+        let view = tree.view().unwrap();
+        let before = pages_read();
+        assert!(view.row(Keyspace::Items, &key(5000)).unwrap().is_some());
+        let between = pages_read();
+        assert_eq!(scan(&view, (9000, 9003), false, usize::MAX), 3);
+        (between - before, pages_read() - between)
+    };
+    // The first trial may also fetch this program's own code.
+    trial();
+    let (lookup, range) = trial();
+    assert!((1..=4).contains(&lookup) && range <= 6, "{lookup} and {range} pages");
 }
 
 #[test]
