@@ -49,7 +49,9 @@ def authenticate(request):
 
 @schemathesis.hook
 def filter_case(context, case):
-    """Without its keyword, a watch is a valid ReadIndex."""
+    """Without its keyword, a watch is a valid ReadIndex. A header that HTTP forbids reaches no call."""
+    if not all(str(value).isascii() and str(value).isprintable() for value in (case.headers or {}).values()):
+        return False
     return case.operation.definition.raw["operationId"] != "Watch" or "watch" in (case.query or {})
 
 

@@ -95,12 +95,28 @@ def use(browser: Browser, url: str, screenshots: str | None) -> None:
     assert not errors, errors
 
 
+def watch_after_a_batch():
+    """A predicate that is true for the answer to the first watch after a stored batch."""
+    batches = []
+
+    def is_it(response) -> bool:
+        if response.request.method != "POST" or not response.ok:
+            return False
+        if "tokens=" in response.url:
+            batches.append(response)
+        return bool(batches) and "watch=" in response.url
+
+    return is_it
+
+
 def exceed_the_limits(page: Page) -> None:
     status = page.get_by_role("status")
     write(page, "Novel", "word " * 42_000)
     expect(status).to_contain_text("Your notebook is full")
     expect(status).to_have_attribute("title", re.compile(r"QuotaExceeded.*\[request \S+\]"))
-    card(page, 0).get_by_label("Text").fill("A short story")
+    # The copy opens a new watch after each batch. That must catch up before the debt below stops it.
+    with page.expect_response(watch_after_a_batch()):
+        card(page, 0).get_by_label("Text").fill("A short story")
     expect(status).to_have_text("Saved")
 
     # One request uses up the bytes of minutes. Only small requests pass that debt.
