@@ -42,6 +42,7 @@ impl From<Result<(), WriteError>> for MergeOutcome {
 
 /// The inputs of [`super::AntiEntropyCore`].
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it lives for one step")]
 pub enum Event {
     /// Sent every [`troupe_base::limits::ANTI_ENTROPY_TICK_MS`], or more rarely while the core is idle.
     Tick,

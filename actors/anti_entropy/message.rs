@@ -126,7 +126,7 @@ impl ExpectedSides {
     /// `sides` ascend by shard.
     pub(crate) fn of(sides: impl IntoIterator<Item = (ShardIndex, QuietSide)>) -> ExpectedSides {
         let mut shards = ShardSet::default();
-        let sides = sides.into_iter().inspect(|(shard, _)| _ = shards.insert(*shard));
+        let sides = sides.into_iter().inspect(|(shard, _)| shards.insert(*shard));
         let hash =
             hash_of(sides.flat_map(|(_, side)| [side.writer.0, side.committed, side.digest, side.finished]));
         ExpectedSides { shards, hash }
@@ -144,6 +144,7 @@ pub struct RoundStart {
 
 /// A request from the initiator of a comparison or round.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a round has one request under way")]
 pub enum AntiEntropyRequest {
     /// Exchanges shard summaries. Both replicas learn which of the listed shards are equal, and the initiator also learns it
     /// of the expected ones.

@@ -253,7 +253,7 @@ impl ShardCore {
                 }
             }
             Event::TombstonesOverdue { time, read_set } => {
-                self.clock.cover_by_majority(time, self.node, &read_set)
+                self.clock.cover_by_majority(time, self.node, &read_set);
             }
             Event::Removed => {
                 self.acceptor.clear();

@@ -27,7 +27,7 @@ pub fn measure(cluster: &mut Cluster, items: usize) -> Downloads {
     // As long as a UUID.
     let key = |number: usize| format!("{number:036}");
     let client = cluster.client(0);
-    let item = |number| json!({ "pk": PARTITION, "sk": key(number), "v": base64(&"x".repeat(VALUE_BYTES)) });
+    let item = |number| json!({ "pk": PARTITION, "sk": key(number), "v": base64("x".repeat(VALUE_BYTES)) });
     for batch in Vec::from_iter((0..items).map(item)).chunks(500) {
         client.insert_batch(&Value::from(batch)).expect(204);
     }

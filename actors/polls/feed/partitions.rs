@@ -368,7 +368,7 @@ impl Feed for PartitionsFeed {
                     self.owes_position = true;
                 }
                 Err(ReadError::Poll(PollError::MarkerExpired)) => {
-                    self.reset(Some(at), ResetReason::Expired, emit)
+                    self.reset(Some(at), ResetReason::Expired, emit);
                 }
                 done => done?,
             }

@@ -11,7 +11,7 @@ use troupe_test_engines::{BUCKET, Cluster, with_nodes};
 async fn serves_throughout_a_stream(cluster: Cluster, far_flush: Duration) {
     let [first, second, far] = &cluster.nodes[..] else { panic!("three nodes") };
     let create = Command::CreateBucket { id: BUCKET, global_alias: None, local_alias: None };
-    first.control.change(create).await.unwrap();
+    first.control.change(create).await.expect("the control plane decides");
     for (near, delay_ms) in [(first, 200), (second, 350)] {
         cluster.network.delay(near.id, far.id, Duration::from_millis(delay_ms));
         cluster.network.delay(far.id, near.id, Duration::from_millis(delay_ms));
@@ -22,7 +22,7 @@ async fn serves_throughout_a_stream(cluster: Cluster, far_flush: Duration) {
         for number in (1..).take_while(|_| Instant::now() < end) {
             let quotas = Quotas { bytes_max: Some(number), items_max: None };
             let near = if number % 2 == 0 { first } else { second };
-            near.control.change(Command::SetQuotas { id: BUCKET, quotas }).await.unwrap();
+            near.control.change(Command::SetQuotas { id: BUCKET, quotas }).await.expect("a majority");
             sleep(Duration::from_millis(50)).await;
         }
     };
@@ -40,7 +40,7 @@ async fn serves_throughout_a_stream(cluster: Cluster, far_flush: Duration) {
 fn a_distant_node_serves_during_a_stream_of_decrees_also_if_its_disk_cannot_keep_up() {
     for flush_ms in [0, 400] {
         with_nodes(3, 3, async |cluster| {
-            serves_throughout_a_stream(cluster, Duration::from_millis(flush_ms)).await
+            serves_throughout_a_stream(cluster, Duration::from_millis(flush_ms)).await;
         });
     }
 }

@@ -66,7 +66,7 @@ fn strike(cluster: &Cluster, trouble: Trouble) {
     match trouble {
         Trouble::SlowLeader(ms) => first.disk.set_flush(Duration::from_millis(ms)),
         Trouble::SlowDisks(ms) => {
-            cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(ms)))
+            cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(ms)));
         }
         Trouble::Tunnel => cluster.nodes.iter().for_each(|node| tunnel(node.id)),
         Trouble::TunnelToOne => tunnel(cluster.nodes[leaders[1]].id),

@@ -198,7 +198,13 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
         join(requests, join(backends, faults)).await.0.into_iter().collect::<Result<(), String>>()?;
         sleep(Duration::from_millis(2 * REVOCATION_REFRESH_MS)).await;
         for (user, oracle) in USERS.iter().zip(oracles) {
-            let last_ms = oracle.borrow().acknowledged.iter().map(|(_, up_to_ms)| *up_to_ms).max().unwrap();
+            let last_ms = oracle
+                .borrow()
+                .acknowledged
+                .iter()
+                .map(|(_, up_to_ms)| *up_to_ms)
+                .max()
+                .expect("there is one");
             for at in 0..NODES {
                 assert_eq!(is_revoked(&begin_request(cluster, at, user).await, last_ms), Some(true));
             }
