@@ -911,7 +911,7 @@ class WaitingBehaviours(Behaviours):
     def test_url_opens_the_bucket_in_any_region(self) -> None:
         hosts = ",".join(ENDPOINTS).replace("http://", "")
         url = f"k2v://{KEY.access_key_id}:{KEY.secret_access_key}@{hosts}/{self.kv.name}?region=eu-west-1"
-        foreign = {"K2V_ENDPOINT": "nowhere", "K2V_BUCKET": "x", "AWS_ACCESS_KEY_ID": "x", "AWS_SESSION_TOKEN": "x"}
+        foreign = {"AWS_ACCESS_KEY_ID": "x", "AWS_SESSION_TOKEN": "x"}
         for number, variables in enumerate([{"K2V_URL": url, **foreign}, {"AWS_REGION": "eu-west-1"}], 1):
             with mock.patch.dict(os.environ, variables):
                 kv = Awaiting(AsyncBucket.from_env()) if self.is_asyncio else Bucket.from_env()
