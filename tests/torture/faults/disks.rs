@@ -144,7 +144,10 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
     let contents = from.join(".");
     let status = Command::new("cp").args(["-a", "--sparse=always"]).arg(contents).arg(to).status();
     match status {
-        Ok(status) if status.success() => Ok(()),
+        // Otherwise a later power cut would take the files that the node only reads, such as its key.
+        Ok(status) if status.success() => {
+            rustix::fs::syncfs(fs::File::open(to).map_err(problem)?).map_err(problem)
+        }
         other => Err(format!("cp: {other:?}")),
     }
 }
