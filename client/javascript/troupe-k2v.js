@@ -20,7 +20,7 @@ const ATTEMPT_TIME = { share: 1 / 4, shortest: 1_000 }
 const REQUEST_WAIT_MAX = 20_000
 /** If a node's `Date` differs by more from this machine's time, the node's time is used. */
 const CLOCK_SKEW_MAX = 30_000
-/** How long a lock's or a queue's `wait` may be exceeded. Then `OutcomeUnknown` is thrown. */
+/** How much silence may follow a lock's or a queue's `wait`. Then `OutcomeUnknown` is thrown. */
 const WAIT_GRACE = 10_000
 /** The lease of a lock or a job unless it is told. */
 const LEASE_SECONDS = 30
@@ -1037,15 +1037,24 @@ const termination = {
   },
 }
 
+/** For the signal of each `outlast`, a function that lets it go on for a time and the grace. Transfers call it. */
+const prolongers = new WeakMap()
+
 /** Repeats `attempt` after each error that may pass before `until`, a time of `performance.now`. */
 async function outlast({ until, signal, report }, attempt) {
   signal?.throwIfAborted()
   const over = new AbortController()
   signal?.addEventListener('abort', () => over.abort(signal.reason), { signal: over.signal })
   const end = () => over.abort(new OutcomeUnknown('no node served the call within its wait'))
-  const left = until + WAIT_GRACE - performance.now()
-  // A longer timer would fire at once.
-  const timer = left < 2 ** 31 && setTimeout(end, left)
+  let timer
+  const prolong = (time) => {
+    clearTimeout(timer)
+    const left = Math.max(until - performance.now(), time) + WAIT_GRACE
+    // A longer timer would fire at once.
+    timer = left < 2 ** 31 && setTimeout(end, left)
+  }
+  prolongers.set(over.signal, prolong)
+  prolong(0)
   try {
     for (let failures = 1; ; failures++) {
       try {
@@ -1615,6 +1624,7 @@ class Caller {
     const newRequest = () => ({ ...call, traceparent, ...call.withId?.(`${this.now().getTime()}-${randomName()}`) })
     let request = newRequest()
     const attempts = new Attempts(request, this.#timeout, call.deadline ?? this.#deadline)
+    prolongers.get(call.signal)?.(uploadTime(request))
     await this.#survey(call.signal)
     for (;;) {
       let endpoint = this.#current
@@ -1877,15 +1887,18 @@ class Exchange {
 
   /** The status, the headers and the whole body. */
   async answer() {
+    const { ok, status, headers } = this.response
+    // Refusals and a portal's pages may go on for as long as an outage does.
+    const isOutcome = ok && headers.get('content-type')?.startsWith('application/json')
     let text = ''
     for await (const chunk of this.text()) {
+      if (isOutcome) prolongers.get(this.#call.signal)?.(0)
       text += chunk
       if (text.length <= RESPONSE_BYTES_MAX) continue
       this.close()
       throw lost(this.#call, `the answer exceeds ${RESPONSE_BYTES_MAX} bytes`, { code: 'ResponseTooLarge' })
     }
     this.#finish()
-    const { ok, status, headers } = this.response
     return { ok, status, headers, text }
   }
 

@@ -824,6 +824,9 @@ async fn foreign_answer_is_an_outage(partition: &Partition, cluster: &Cluster) {
 async fn slow_transfer_does_not_time_out(partition: &Partition, cluster: &Cluster) {
     let value = Bytes::from(vec![7; 200_000]);
     partition.set("down", &value).await.unwrap();
+    // It takes longer than `limits::WAIT_GRACE`.
+    let large = Bytes::from(vec![7; 270_000]);
+    Queue::new(partition).put(&large).await.unwrap();
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "all:thin+");
     let key = &cluster.credentials;
     let brief = Duration::from_secs(5);
@@ -831,8 +834,11 @@ async fn slow_transfer_does_not_time_out(partition: &Partition, cluster: &Cluste
     let client =
         builder.request_timeout(brief).retry(RetryPolicy { deadline: brief, ..RetryPolicy::default() });
     let thin = client.build().unwrap().bucket(BUCKET).partition(partition.key());
-    let (written, read) = tokio::join!(async { thin.set("up", &value).await }, thin.get("down"));
-    assert_eq!((written.is_ok(), proxy.writes()), (true, 1), "{written:?}");
+    let queue = Queue::new(&thin);
+    let (written, read, taken) =
+        tokio::join!(async { thin.set("up", &value).await }, thin.get("down"), queue.take(Duration::ZERO, 1));
+    assert_eq!(taken.unwrap()[0].value, large);
+    assert_eq!((written.is_ok(), proxy.writes()), (true, 2), "{written:?}");
     assert_eq!(read.unwrap().value().unwrap(), Some(&value));
 }
 

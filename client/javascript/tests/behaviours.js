@@ -745,8 +745,12 @@ const waitingBehaviours = {
   async slow_transfer_does_not_time_out(fixture) {
     const value = 'x'.repeat(200_000)
     await fixture.items.set('down', value)
+    // It takes longer than the 10 s that may follow a `wait`.
+    const large = 'x'.repeat(270_000)
+    await new Queue(fixture.items).put(large)
     const thin = await fixture.behind('all:thin+', { timeout: 5_000, deadline: 5_000 })
-    const [read] = await Promise.all([thin.get('down'), thin.set('up', value)])
+    const [read, [job]] = await Promise.all([thin.get('down'), new Queue(thin).take(), thin.set('up', value)])
+    equal(job.text(), large)
     equal([read.text(), (await fixture.items.get('up')).text()], [value, value])
   },
 

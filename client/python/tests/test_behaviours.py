@@ -142,9 +142,9 @@ class ClusterTest(unittest.TestCase):
         spare = [ENDPOINTS[2]] if fault == "dead" else []
         return self.open([control(f"/endpoint/{fault}"), *spare], **options)[self.key]
 
-    def make(self, kind: type[T], *args: Any, **options: Any) -> T:
-        """A lock, a queue or a rate limit on the test's partition."""
-        items: Any = self.items
+    def make(self, kind: type[T], *args: Any, partition: k2v.Partition | None = None, **options: Any) -> T:
+        """A lock, a queue or a rate limit, by default on the test's partition."""
+        items: Any = partition or self.items
         if not self.is_asyncio:
             return kind(*(items, *args), **options)
         options = {name: getattr(value, "_inner", value) for name, value in options.items()}
@@ -822,9 +822,12 @@ class WaitingBehaviours(Behaviours):
     def test_slow_transfer_does_not_time_out(self) -> None:
         value, thin = bytes(200_000), self.behind("all:thin+", timeout=5, deadline=5)
         self.items.set("down", value)
-        with ThreadPoolExecutor(1) as pool:
-            read = pool.submit(thin.get, "down")
+        self.make(k2v.Queue).put(value)
+        queue = self.make(k2v.Queue, partition=thin)
+        with ThreadPoolExecutor(2) as pool, mock.patch("troupe_k2v._limits.WAIT_GRACE", 5):
+            read, taken = pool.submit(thin.get, "down"), pool.submit(queue.take)
             thin.set("up", value)
+            self.assertEqual([job.value for job in taken.result()], [value])
         self.assertEqual((read.result().value(), self.items.get("up").value()), (value, value))
 
     def test_ended_credentials_are_renewed_by_their_function(self) -> None:

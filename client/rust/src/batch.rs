@@ -210,7 +210,6 @@ pub(crate) fn parse_deleted(body: &[u8], sent: usize) -> Result<Vec<u64>, Invali
     Ok(results.into_iter().map(|result| result.deleted_items).collect())
 }
 
-/// Combines `more` and `nextStart`.
 pub(crate) fn next_start(more: bool, next_start: Option<String>) -> Result<Option<String>, InvalidResponse> {
     match (more, next_start) {
         (false, _) => Ok(None),

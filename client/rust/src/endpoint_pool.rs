@@ -17,7 +17,6 @@ pub(crate) struct EndpointPool {
     pub(crate) probe: tokio::sync::Mutex<()>,
 }
 
-/// One endpoint, chosen for one attempt.
 #[derive(Clone, Copy)]
 pub(crate) struct ChosenEndpoint<'a> {
     pub(crate) endpoint: &'a Endpoint,
@@ -52,7 +51,7 @@ impl EndpointPool {
         self.at(index)
     }
 
-    /// The endpoint at `index`, for an attempt that starts now.
+    /// For an attempt that starts now.
     pub(crate) fn at(&self, index: usize) -> ChosenEndpoint<'_> {
         ChosenEndpoint { endpoint: &self.all[index], index, since: Instant::now() }
     }
@@ -111,7 +110,6 @@ impl EndpointPool {
         health.is_any_healthy() && health.preferred() != chosen.index
     }
 
-    /// Whether the endpoint is down while another one is healthy.
     pub(crate) fn is_down_while_another_is_healthy(&self, chosen: &ChosenEndpoint<'_>) -> bool {
         let health = self.health();
         health.is_any_healthy() && !health.is_healthy(chosen.index)

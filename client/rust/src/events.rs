@@ -204,7 +204,6 @@ struct Follower {
     on_interruption: Box<dyn FnMut(&Error) + Send>,
 }
 
-/// An open stream of events.
 struct EventConnection {
     request_id: Option<String>,
     body: Incoming,

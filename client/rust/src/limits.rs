@@ -45,7 +45,7 @@ pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30);
 /// must still end before the deadline.
 pub const TAKE_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// How long a lock's or a queue's `wait` may be exceeded: longer than one fault stops transactions. The caller then
+/// How much silence may follow a lock's or a queue's `wait`: longer than one fault stops transactions. The caller then
 /// sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
 pub const WAIT_GRACE: Duration = Duration::from_secs(10);
 

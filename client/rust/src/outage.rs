@@ -3,10 +3,19 @@
 use crate::error::{Error, ErrorClass};
 use crate::limits;
 use crate::retry::RetryPolicy;
+use futures_util::future::select;
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
+
+tokio::task_local!(static END: Cell<Instant>);
+
+/// A transfer lets its task's wait go on for `time` and the grace.
+pub(crate) fn prolong(time: Duration) {
+    _ = END.try_with(|end| end.set(Instant::now() + time + limits::WAIT_GRACE));
+}
 
 /// Receives the errors that are not returned. By default it logs a warning.
 #[derive(Clone)]
@@ -33,10 +42,17 @@ impl Reporter {
         let after = wait.saturating_add(limits::WAIT_GRACE);
         let mut failures = 0_u32;
         loop {
-            let error = match timeout(after.saturating_sub(started.elapsed()), attempt(time_left())).await {
-                Ok(Ok(outcome)) => return Ok(outcome),
-                Ok(Err(error)) => error,
-                Err(_) => return Err(Error::OutcomeUnknown(Box::new(Error::Timeout { after }))),
+            let overdue = async {
+                sleep(after.saturating_sub(started.elapsed())).await;
+                while END.with(Cell::get) > Instant::now() {
+                    sleep_until(END.with(Cell::get)).await;
+                }
+                Err(Error::OutcomeUnknown(Box::new(Error::Timeout { after })))
+            };
+            let bounded = select(Box::pin(attempt(time_left())), Box::pin(overdue));
+            let error = match END.scope(Cell::new(started), bounded).await.factor_first().0 {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
             };
             failures = failures.saturating_add(1);
             let pause = error.retry_after().unwrap_or_default()

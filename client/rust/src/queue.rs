@@ -97,11 +97,8 @@ impl Queue {
         on_moved: impl Fn(String),
     ) -> Result<Vec<Job>, Error> {
         self.check()?;
-        let range = KeyRange::all().limit(if matches!(self.dead_letter, Some((1, _))) {
-            limit.min(1)
-        } else {
-            limit
-        });
+        let limit = if matches!(self.dead_letter, Some((1, _))) { limit.min(1) } else { limit };
+        let range = KeyRange::all().limit(limit);
         self.reporter.outlast(wait, |wait| self.take_live(&range, wait, &on_moved)).await
     }
 

@@ -188,7 +188,6 @@ async fn reach(connection: &Connection, bucket: &str) -> Result<(Finding, Option
     Ok((endpoint, clock.map(|clock| check_clock(SystemTime::now(), clock))))
 }
 
-/// The date of an HTTP answer.
 fn http_date(text: &str) -> Option<SystemTime> {
     jiff::fmt::rfc2822::parse(text).ok().map(|date| date.timestamp().into())
 }

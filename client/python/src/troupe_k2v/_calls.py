@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 from . import _arguments as arguments
 from . import _limits as limits
 from ._credentials import CredentialSource, Provider
-from ._effects import Admit, Pause, Steps, bounded
+from ._effects import Admit, Pause, Progress, Steps, bounded
 from ._errors import (
     Denied,
     FailedCondition,
@@ -153,7 +153,7 @@ class Reporter:
         failures = 0
         while True:
             try:
-                return (yield from bounded(attempt(), until + limits.WAIT_GRACE, overdue))
+                return (yield from bounded(attempt(), until + limits.WAIT_GRACE, overdue, grace=limits.WAIT_GRACE))
             except (Unavailable, OutcomeUnknown) as error:
                 failures += 1
                 pause = backoff(failures, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
@@ -322,6 +322,8 @@ class Caller:
             yield Admit()
         yield from self._survey()
         attempts, copy = Attempts(call, self._timeout, call.deadline or self._deadline), self._with_new_id(call)
+        if call.upload_time:
+            yield Progress(call.upload_time)
         while True:
             endpoint = self._current
             # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
@@ -541,8 +543,13 @@ def _segment(text: str) -> str:
 
 def _read(call: Call, connection: Connection) -> Steps[Answer]:
     headers, body = connection.response.headers, bytearray()
+    # Probes, refusals and a portal's pages may go on for as long as an outage does.
+    is_json = headers.get("content-type", "").startswith("application/json")
+    is_outcome = call.safety is not Safety.READ and connection.response.status == 200 and is_json
     try:
         while chunk := (yield from connection.read()):
+            if is_outcome and not connection.response.is_complete:
+                yield Progress()
             body += chunk
             if len(body) > limits.RESPONSE_BYTES_MAX:
                 message = f"the answer exceeds {limits.RESPONSE_BYTES_MAX} bytes"

@@ -81,13 +81,20 @@ class Pause:
 
 
 @dataclass(slots=True)
+class Progress:
+    """Tells `bounded` that a transfer has advanced, or that one of `seconds` begins. A driver does nothing."""
+
+    seconds: float = 0
+
+
+@dataclass(slots=True)
 class Emit(Generic[T]):
     """Hands an element of a stream to the caller."""
 
     element: T
 
 
-Effect: TypeAlias = Resolve | Connect | Ask | Send | Receive | Admit | Pause
+Effect: TypeAlias = Resolve | Connect | Ask | Send | Receive | Admit | Pause | Progress
 """If one fails or times out, the driver throws the `OSError` into the operation."""
 
 Steps: TypeAlias = Generator[Effect, Any, T]
@@ -116,15 +123,25 @@ def in_thread(function: Callable[[], T]) -> Future[T]:
 
 
 def bounded(
-    steps: Steps[T], ends_at: float, overdue: Callable[[], Exception], allows: Callable[[Effect], bool] = bool
+    steps: Steps[T],
+    ends_at: float,
+    overdue: Callable[[], Exception],
+    allows: Callable[[Effect], bool] = bool,
+    grace: float | None = None,
 ) -> Steps[T]:
-    """Raises `overdue()` when the monotonic clock shows `ends_at`, or `allows` refuses an effect."""
+    """Raises `overdue()` when the monotonic clock shows `ends_at`, or `allows` refuses an effect.
+
+    With a `grace`, the end comes no sooner than that long after a transfer.
+    """
     failure = None
     with closing(steps):
         try:
             effect = next(steps)
             while (left := ends_at - time.monotonic()) > 0 and allows(effect):
-                if isinstance(effect, Pause):
+                if isinstance(effect, Progress):
+                    if grace is not None:
+                        ends_at = max(ends_at, time.monotonic() + effect.seconds + grace)
+                elif isinstance(effect, Pause):
                     effect.seconds = min(effect.seconds, left)
                 else:
                     effect.timeout = min(effect.timeout, left)

@@ -25,7 +25,7 @@ LEASE = 30.0
 """How long a lock or a job stays with a holder that has died."""
 
 WAIT_GRACE = 10.0
-"""How long a lock's or a queue's `wait` may be exceeded. Then the caller sees `OutcomeUnknown`."""
+"""How much silence may follow a lock's or a queue's `wait`. Then the caller sees `OutcomeUnknown`."""
 
 CONNECT_TIMEOUT = 3.0
 """How long connecting may take, and a probe at most: long enough for one lost SYN."""

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use crate::call::Call;
 use crate::client::{CallResponse, K2vClient};
 use crate::error::{Error, InvalidResponse};
-use crate::limits;
 use crate::nonce::nonce;
 use crate::retry::RetryPolicy;
 use crate::seconds::Seconds;
 use crate::throttle::Throttle;
+use crate::{limits, outage};
 
 impl K2vClient {
     pub(super) async fn send_once<T>(
@@ -28,6 +28,7 @@ impl K2vClient {
         let time_left = || allowed.saturating_sub(started.elapsed());
         let mut copy = call.with_id(&self.request_id());
         let mut copies = Copies::default();
+        outage::prolong(call.upload_time());
         loop {
             let chosen = self.endpoint_for(&copy).await?;
             let answer = self

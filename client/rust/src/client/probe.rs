@@ -25,10 +25,7 @@ use crate::error::Error;
 use crate::limits;
 
 impl K2vClient {
-    /// The endpoint for an attempt.
-    ///
-    /// # Errors
-    /// Only for a plain write, if no endpoint responds. The write was not sent.
+    /// Fails only for a plain write, if no endpoint responds. The write was not sent.
     pub(crate) async fn endpoint_for(&self, call: &Call) -> Result<ChosenEndpoint<'_>, Error> {
         if !call.safety.is_idempotent() {
             return self.answering_endpoint(call).await;
@@ -138,7 +135,6 @@ impl K2vClient {
         });
     }
 
-    /// Probes one endpoint and records the outcome.
     async fn probe_endpoint(&self, chosen: ChosenEndpoint<'_>, request: &Call) -> (usize, Result<(), Error>) {
         let answer = match self.exchange(chosen, request, Duration::MAX).await {
             Err(error) if error.is_endpoint_failure() => {

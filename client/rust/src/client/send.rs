@@ -11,7 +11,7 @@ use crate::throttle::{Throttle, retry_after};
 use crate::token::{CausalityToken, ETag};
 use crate::trace::request_id;
 use crate::write::Written;
-use crate::{expiry, limits};
+use crate::{expiry, limits, outage};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
@@ -159,7 +159,12 @@ impl K2vClient {
         let waiting = call.held.map(|_| self.inner.http.for_waiting_call());
         let http = waiting.as_ref().unwrap_or(&self.inner.http);
         let (head, body) = within(after, self.open(http, chosen, call)).await?.into_parts();
-        let record_activity = || self.inner.endpoints.record_activity(&chosen);
+        let record_activity = || {
+            self.inner.endpoints.record_activity(&chosen);
+            if call.safety != Safety::Read {
+                outage::prolong(Duration::ZERO);
+            }
+        };
         let body = read_body(body, self.inner.response_bytes_max, after, record_activity).await;
         let body = body.map_err(|error| error.in_answer(request_id(&head.headers)))?;
         Ok(CallResponse { status: head.status, headers: head.headers, body })
@@ -269,7 +274,6 @@ impl CallResponse {
         Ok(Written { token: token?, etag })
     }
 
-    /// Parses a JSON response with `parse`.
     pub(crate) fn json<T>(self, parse: impl FnOnce(&[u8]) -> Result<T, InvalidResponse>) -> Result<T, Error> {
         match self.status {
             StatusCode::OK => parse(&self.body).map_err(|cause| self.invalid(cause)),
