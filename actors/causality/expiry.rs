@@ -4,7 +4,7 @@
 use super::item::{Item, Value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ClusterTime;
+use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
 use troupe_base::limits::{CLOCK_JUMP_MS_MIN, EXPIRY_UNIX_MS_MAX};
 use troupe_base::mutation::{Mutation, is_on};
 
@@ -111,6 +111,11 @@ impl Item<'_> {
             }
         }
         has_changed
+    }
+
+    /// After [`Item::expire`]: fails if a value that is left may have expired at any time.
+    pub fn check_unexpired(&self, now: ClusterTime) -> Result<(), TimeUnknown> {
+        now.latest.err().filter(|_| self.next_expiry().is_some()).map_or(Ok(()), Err)
     }
 
     /// Discards the siblings that have certainly expired, as a write does. The context still covers their dots, so they

@@ -7,6 +7,7 @@
 use super::{FailedCondition, QuotaExceeded};
 use serde::{Deserialize, Serialize};
 use std::error::Error;
+use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::limits::{OUTCOME_KEPT_MS, WRITE_TIMEOUT_S};
 use troupe_store::StoreError;
 use troupe_store::lane::PersistError;
@@ -108,6 +109,9 @@ pub enum WriteError {
          was stored: send fewer or smaller ones", OUTCOME_KEPT_MS / 60_000
     )]
     TooManyOutcomes,
+    /// An item of the transaction has a value that may have expired.
+    #[error("{TimeUnknown}")]
+    TimeUnknown,
 }
 
 /// What the receiver of a [`WriteError`] may conclude and do next.
@@ -140,6 +144,7 @@ impl WriteError {
             | WriteError::Stopping
             | WriteError::NoLayout
             | WriteError::Contended
+            | WriteError::TimeUnknown
             | WriteError::NoCoordinator => WriteErrorClass::NotApplied,
             WriteError::Unknown(_) => WriteErrorClass::OutcomeUnknown,
         }
@@ -255,6 +260,7 @@ mod tests {
             (WriteError::IdReused, "0f"),
             (WriteError::IdExpired, "10"),
             (WriteError::TooManyOutcomes, "11"),
+            (WriteError::TimeUnknown, "12"),
         ];
         for (error, bytes) in errors {
             assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);

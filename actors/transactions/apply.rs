@@ -56,6 +56,11 @@ impl Applier {
     ) -> Result<(ItemsByKey<'i>, Vec<OperationResult>), WriteError> {
         let missing = Item::empty();
         let old = |key: &SortKey| olds.get(key).unwrap_or(&missing);
+        if self.now.cluster.latest.is_err() {
+            let check = |key| self.shown(old(key)).check_unexpired(self.now.cluster);
+            let mut keys = operations.iter().filter_map(ItemOperation::item);
+            keys.try_for_each(check).map_err(|_| WriteError::TimeUnknown)?;
+        }
         let failure = |operation: &ItemOperation| failure(operation, &self.shown(old(&operation.sort_key)));
         let failed: Vec<_> = operations.iter().filter_map(failure).collect();
         if !failed.is_empty() {

@@ -2,6 +2,7 @@
 
 use super::error::AdminError;
 use jiff::Timestamp;
+use troupe_base::cluster_time::cluster_time;
 
 /// Formats milliseconds since 1970 as RFC 3339. Times beyond the format's range are clamped to its maximum.
 pub(super) fn rfc3339(ms: u64) -> String {
@@ -17,6 +18,8 @@ pub(super) fn expiration(date: Option<&str>, never: bool) -> Result<Option<Optio
         (None, true) => Ok(Some(None)),
         (Some(_), true) => Err(AdminError::OneOf("`expiration` and `neverExpires`")),
         (Some(date), false) => {
+            // A command on this machine has counted `--expires-in` from the same wrong clock.
+            cluster_time().latest?;
             let expected = "a date after 1970 by RFC 3339, such as 2030-01-31T12:00:00Z";
             let ms = date.parse::<Timestamp>().ok().and_then(|t| u64::try_from(t.as_millisecond()).ok());
             ms.map(|ms| Some(Some(ms))).ok_or(AdminError::Field { field, expected })

@@ -180,8 +180,28 @@ impl RangeChanges {
     /// Emits the next page, and returns whether it was the last one.
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`.
+    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. [`ReadError::Time`] if it may have expired.
     pub async fn next_page(
+        &mut self,
+        item_bytes_max: usize,
+        emit: &mut (dyn FnMut(RangeChange<'_>) + Send),
+    ) -> Result<bool, ReadError> {
+        let now = self.router.shards().time().now();
+        let mut checked = Ok(());
+        let emit = &mut |change: RangeChange<'_>| {
+            if let RangeChange::Item(_, item) = change {
+                checked = checked.and(item.check_unexpired(now));
+            }
+            if checked.is_ok() {
+                emit(change);
+            }
+        };
+        let is_last = self.read_page(item_bytes_max, emit).await;
+        checked?;
+        is_last
+    }
+
+    async fn read_page(
         &mut self,
         item_bytes_max: usize,
         emit: &mut (dyn FnMut(RangeChange<'_>) + Send),

@@ -55,7 +55,7 @@ fn hide_expired(router: &Router, item: &mut Item<'_>) -> Result<(), ReadError> {
     if item.next_expiry().is_some() {
         let now = router.shards().time().now();
         item.expire(now);
-        item.next_expiry().map(|_| now.latest).transpose()?;
+        item.check_unexpired(now)?;
     }
     Ok(())
 }

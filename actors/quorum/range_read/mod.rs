@@ -43,16 +43,17 @@ pub async fn read(
     budget: &mut PageBudget,
     emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
 ) -> Result<Vec<ReadProgress>, ReadError> {
-    let unknown = router.shards().time().now().latest.err();
-    let mut refusal = None;
+    let now = router.shards().time().now();
+    let mut checked = Ok(());
     let emit = &mut |at, key: &str, item: &Item<'_>| {
-        refusal = refusal.or(unknown.filter(|_| item.next_expiry().is_some()));
-        if refusal.is_none() {
+        checked = checked.and(item.check_unexpired(now));
+        if checked.is_ok() {
             emit(at, key, item);
         }
     };
     let results = read_pages(router, partition, readers, limits, repair_time, budget, emit).await;
-    refusal.map_or(results, |unknown| Err(unknown.into()))
+    checked?;
+    results
 }
 
 async fn read_pages(

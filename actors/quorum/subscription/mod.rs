@@ -119,7 +119,9 @@ impl QuorumSubscription {
                     let mut item = vote.counted()?.0.ok()?;
                     let is_proven = is_proven(router.node(), item.state_hash(), &signalled, &sets);
                     // Only a quorum can tell that a value was not renewed before it expired.
-                    (is_proven && !item.expire(router.shards().time().now())).then(|| render(&item))?
+                    let now = router.shards().time().now();
+                    item.check_unexpired(now).ok()?;
+                    (is_proven && !item.expire(now)).then(|| render(&item))?
                 });
                 if let Ok(Some(rendered)) = own.await {
                     return rendered;

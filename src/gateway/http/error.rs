@@ -437,6 +437,7 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         | WriteError::NoLayout
         | WriteError::NoCoordinator
         | WriteError::Contended
+        | WriteError::TimeUnknown
         | WriteError::Unknown(_) => UNAVAILABLE,
     }
 }
