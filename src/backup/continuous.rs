@@ -17,11 +17,8 @@ use crate::repository::lease::{Lease, Leases, Purpose};
 use crate::repository::location::RepositoryLocation;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use std::fs::File;
-use std::io::Write;
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
-use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
@@ -38,8 +35,6 @@ pub struct ContinuousBackup {
     pub options: BackupOptions,
     /// The time from one backup to the next.
     pub interval: Duration,
-    /// A file of the node, which tells a lost repository from a new one. It names the cluster and the repository.
-    pub witness: PathBuf,
     /// Where it reports.
     pub status: Progress<BackupStatus>,
 }
@@ -91,11 +86,10 @@ impl BackupStatus {
 impl ContinuousBackup {
     /// Ships or stands by, until the future is dropped. It compresses and encrypts, so it needs a thread of its own.
     pub fn run(self) -> LocalBoxFuture<'static, ()> {
-        let mut known = std::fs::read_to_string(&self.witness).unwrap_or_default();
         Box::pin(job::repeat(async move || {
             // A node that has no role or no peers reports that elsewhere.
             if self.service.membership().is_ok() {
-                let ended = AssertUnwindSafe(self.take_turn(&mut known)).catch_unwind().await;
+                let ended = AssertUnwindSafe(self.take_turn()).catch_unwind().await;
                 let failure = match &ended {
                     Ok(ended) => ended.as_ref().err().map(ToString::to_string),
                     Err(_) => Some("it panicked: please report what the log shows".to_owned()),
@@ -110,16 +104,11 @@ impl ContinuousBackup {
         }))
     }
 
-    async fn take_turn(&self, known: &mut String) -> Result<(), BackupError> {
+    async fn take_turn(&self) -> Result<(), BackupError> {
         let ContinuousBackup { service, options, interval, status, .. } = self;
         let repository = Repository::open_or_create(&self.location, self.recipient.clone())?;
         let (id, _) = service.membership()?;
-        let place = format!("{id} {}", self.location);
-        repository.claim(id, *known == place).await?;
-        if *known != place {
-            self.remember(&place);
-            *known = place;
-        }
+        history::claim(Cluster(service), id, &repository, Some(service.node), false).await?;
         self.stand_by(&repository).await?;
         let leases = &Leases::new(&repository);
         let meter = &Meter::default();
@@ -199,14 +188,6 @@ impl ContinuousBackup {
 
     fn by_own_clock(&self, time: BackupTime) -> BackupTime {
         BackupTime::now().minus(self.service.now().since(time))
-    }
-
-    /// A node whose disk fails needs its backups most, so it goes on.
-    fn remember(&self, place: &str) {
-        let write = |mut file: File| file.write_all(place.as_bytes()).and_then(|()| file.sync_all());
-        if let Err(error) = File::create(&self.witness).and_then(write) {
-            log::warn!("cannot write {}: {error}", self.witness.display());
-        }
     }
 }
 

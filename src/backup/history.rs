@@ -7,12 +7,35 @@ use crate::cluster::Cluster;
 use crate::cluster::request::Request;
 use crate::error::BackupError;
 use crate::limits::{CLOCK_SKEW_MAX, HISTORY_BACKUPS_MAX, HISTORY_SPAN};
-use crate::record::BackupTime;
+use crate::record::{BackupTime, encode};
 use crate::repository::Repository;
-use crate::repository::names::{Manifest, ManifestBody, Name};
+use crate::repository::names::{Manifest, ManifestBody, Name, RunId};
 use futures_util::{StreamExt, TryStreamExt};
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::future::ready;
+use troupe_base::ids::{ClusterId, NodeId};
+
+/// [Claims](Repository::claim) a repository for the commands, or for a node's continuous backup. The cluster notes the
+/// location, and from then on an empty one is a disk that is not mounted, unless it `is_new`.
+pub(crate) async fn claim(
+    cluster: Cluster<'_>,
+    id: ClusterId,
+    repository: &Repository,
+    shipper: Option<NodeId>,
+    is_new: bool,
+) -> Result<(), BackupError> {
+    let digest = Sha256::digest(encode(&(id, shipper, repository.location.absolute())));
+    let run = RunId(u64::from_be_bytes(std::array::from_fn(|at| digest[at])));
+    let noted: Option<u64> = cluster.ask(Request::Noted(run)).await?;
+    let is_unused = noted == Some(0);
+    repository.claim(id, !is_unused && !is_new).await?;
+    if is_unused {
+        // A cluster whose disks fail needs its backups most, so it goes on.
+        let _: bool = cluster.ask(Request::Note { run, time: 1 }).await?;
+    }
+    Ok(())
+}
 
 /// Fails if the repository's last backups include one of another history, and then marks the repository for restores.
 /// Returns the time until which the newest backup is complete.

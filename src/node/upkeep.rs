@@ -81,7 +81,6 @@ pub(super) struct BackupSettings {
     location: RepositoryLocation,
     recipient: Option<Recipient>,
     config: BackupConfig,
-    witness: PathBuf,
 }
 
 impl BackupSettings {
@@ -95,12 +94,7 @@ impl BackupSettings {
             BackupError::AuthKey => NodeError::BackupSetting("auth_key", error),
             _ => NodeError::BackupSetting("recipient", error),
         })?;
-        Ok(Some(BackupSettings {
-            location,
-            recipient,
-            config: backup,
-            witness: config.metadata_dir.join("has-backups"),
-        }))
+        Ok(Some(BackupSettings { location, recipient, config: backup }))
     }
 
     /// The backup ends when `stop` begins. The stop does not wait for the thread, because its repository may hang.
@@ -109,15 +103,17 @@ impl BackupSettings {
         service: BackupService,
         stop: Stop,
     ) -> Result<Progress<BackupStatus>, NodeError> {
-        let BackupSettings { location, recipient, config, witness } = self;
+        let BackupSettings { location, recipient, config } = self;
         let status = Progress::new(BackupStatus::starting());
         let backup = ContinuousBackup {
             service,
             location,
             recipient,
-            options: BackupOptions { buckets: Vec::new(), has_plain_secrets: config.has_plain_secrets },
+            options: BackupOptions {
+                has_plain_secrets: config.has_plain_secrets,
+                ..BackupOptions::default()
+            },
             interval: config.interval,
-            witness,
             status: status.clone(),
         };
         run_on_own_thread(async move || {

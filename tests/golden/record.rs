@@ -175,7 +175,7 @@ fn client_state(client: &Client, part: &str) -> Value {
 
 fn pack(home: &Path) -> Vec<u8> {
     // These belong to one process or one machine.
-    for name in ["admin.sock", "lock.mdb", "has-backups", "troupe.toml", "stderr.log"] {
+    for name in ["admin.sock", "lock.mdb", "troupe.toml", "stderr.log"] {
         while let Some(file) = find(home, name) {
             fs::remove_file(file).unwrap();
         }

@@ -48,6 +48,8 @@ pub struct BackupOptions {
     pub buckets: Vec<String>,
     /// Whether it holds the secrets of access keys even without encryption.
     pub has_plain_secrets: bool,
+    /// Whether it may begin a repository where there was one before.
+    pub is_repository_new: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -81,7 +83,7 @@ pub fn create<'a>(
     Box::pin(async move {
         let Description { cluster: id, catalog, .. } = cluster.describe(false).await?;
         selected(&catalog, options)?;
-        repository.claim(id, false).await?;
+        history::claim(cluster, id, repository, None, options.is_repository_new).await?;
         history::check(cluster, repository).await?;
         let leases = Leases::new(repository);
         let run =

@@ -34,10 +34,19 @@ pub enum RepositoryLocation {
 }
 
 impl RepositoryLocation {
-    /// Creates a folder, but not its parents: their absence usually means that a disk is not mounted.
-    pub(super) fn prepare(&self) -> Result<(), BackupError> {
+    /// The same from every working directory.
+    pub(crate) fn absolute(&self) -> String {
+        let RepositoryLocation::Folder(path) = self else { return self.to_string() };
+        let path: PathBuf = std::path::absolute(path).unwrap_or_default().components().collect();
+        path.display().to_string()
+    }
+
+    /// Creates a folder unless it `has_existed`, but not its parents: their absence usually means that a disk is not mounted.
+    pub(super) fn prepare(&self, has_existed: bool) -> Result<(), BackupError> {
         let RepositoryLocation::Folder(path) = self else { return Ok(()) };
-        create_folder(path).map_err(|error| self.failure(error))?;
+        if !has_existed {
+            create_folder(path).map_err(|error| self.failure(error))?;
+        }
         match fs::metadata(path.join("repository")).map(|file| file.uid()) {
             Ok(owner) if rustix::process::geteuid().is_root() && ![0, NOBODY].contains(&owner) => {
                 Err(BackupError::OtherOwner(owner))

@@ -141,9 +141,7 @@ impl Repository {
     /// that it is about to restore, and a forgotten option would put plain items beside encrypted ones.
     /// A repository that `has_existed` is not begun anew.
     pub(crate) async fn claim(&self, cluster: ClusterId, has_existed: bool) -> Result<(), BackupError> {
-        if !has_existed {
-            self.location.prepare()?;
-        }
+        self.location.prepare(has_existed)?;
         self.cluster.set(Some(cluster));
         match self.get(Name::Repository).await {
             Err(BackupError::Missing(_)) if has_existed => {

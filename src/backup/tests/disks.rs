@@ -5,7 +5,7 @@
 use super::model::key;
 use super::repository::filled;
 use super::world::World;
-use crate::{BackupError, Repository, RepositoryLocation};
+use crate::{BackupError, BackupOptions, Cluster, Repository, RepositoryLocation};
 use futures_util::future::join;
 use object_store::ObjectStoreExt;
 use object_store::path::Path as ObjectPath;
@@ -41,6 +41,7 @@ async fn nothing_is_created_where_the_disk_was_and_the_next_run_goes_on() {
     for place in ["absent", "empty", "another repository"] {
         let (world, home, disk) = in_folder(filled(2));
         let (other, _other_home, other_disk) = in_folder(World::new(2));
+        world.create().await.unwrap();
         other.create().await.unwrap();
         let away = home.path().join("away");
         let drop_out = async {
@@ -59,6 +60,8 @@ async fn nothing_is_created_where_the_disk_was_and_the_next_run_goes_on() {
         let next_turn = Repository::open_or_create(&RepositoryLocation::Folder(disk.clone()), None).unwrap();
         let refused = next_turn.claim(world.cluster.id, true).await;
         assert!(matches!(refused, Err(BackupError::Vanished(_) | BackupError::OtherCluster(_))));
+        let command = crate::create(Cluster(&world.cluster), &next_turn, &world.options, &world.meter).await;
+        assert!(matches!(command, Err(BackupError::Vanished(_) | BackupError::OtherCluster(_))));
         assert_eq!((tree(&disk), disk.exists()), (before, place != "absent"), "{place}");
         // A prune must not take this for a repository whose backups need nothing.
         assert!(matches!(world.repository.spans().await, Err(BackupError::Store { .. })));
@@ -67,6 +70,20 @@ async fn nothing_is_created_where_the_disk_was_and_the_next_run_goes_on() {
         fs::rename(away, &disk).unwrap();
         world.ship(1).await.unwrap();
         assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_disk_in_the_same_place_gets_a_repository_when_asked() {
+    let (world, _home, disk) = in_folder(filled(2));
+    world.create().await.unwrap();
+    fs::remove_dir_all(&disk).unwrap();
+    let second = Repository::open_or_create(&RepositoryLocation::Folder(disk.join("")), None).unwrap();
+    for (is_repository_new, succeeds) in [(false, false), (true, true), (false, true)] {
+        let options = BackupOptions { is_repository_new, ..BackupOptions::default() };
+        let made = crate::create(Cluster(&world.cluster), &second, &options, &world.meter).await;
+        assert_eq!(made.is_ok(), succeeds, "{:?}", made.err());
+        fs::create_dir_all(&disk).unwrap();
     }
 }
 

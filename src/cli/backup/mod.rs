@@ -35,14 +35,18 @@ pub(super) async fn run(
             let keys = PrivateKeys::read(&identity)?.auth_keys();
             Ok(Report::new(&keys, keys.join("\n")).short(keys.join("\n")))
         }
-        BackupCommand::Create { repository, bucket, recipient, auth_key, plain_secrets } => {
+        BackupCommand::Create { repository, bucket, recipient, auth_key, plain_secrets, new_repository } => {
             let auth_key = auth_key.map(|file| Secret::read_file(&file, true)).transpose();
             let auth_key = auth_key.map_err(|error| BackupError::Refused(format!("--auth-key: {error}")))?;
             let auth_key = auth_key.as_ref().map_or("", Secret::reveal);
             let recipient = recipient.map(|text| Recipient::new(&text, auth_key)).transpose()?;
             let node = NodeAccess::connect(client()?, "CreateBackup").await?;
             let repository = Repository::open_or_create(&repository.repository, recipient)?;
-            let options = BackupOptions { buckets: bucket, has_plain_secrets: plain_secrets };
+            let options = BackupOptions {
+                buckets: bucket,
+                has_plain_secrets: plain_secrets,
+                is_repository_new: new_repository,
+            };
             let backup = display
                 .during(troupe_backup::create(Cluster(&node), &repository, &options, &display.meter))
                 .await?;
@@ -148,6 +152,9 @@ pub(crate) enum BackupCommand {
         /// Store the secrets of access keys although the backup is not encrypted
         #[arg(long, conflicts_with = "recipient")]
         plain_secrets: bool,
+        /// Begin a repository although an earlier one in this place is gone, as on a second disk
+        #[arg(long)]
+        new_repository: bool,
     },
     /// Show the times that can be restored
     List {

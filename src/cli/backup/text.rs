@@ -43,9 +43,9 @@ pub(super) fn spans(spans: &[BackupSpan]) -> String {
         row
     });
     format!(
-        "{}\n\nThe newest backup is {} old. While nothing changes, a continuous backup adds one every two minutes.",
+        "{}\n\nThe newest backup was made {}. While nothing changes, a continuous backup adds one every two minutes.",
         table(&["From", "To", "Backups", "Buckets", "Encrypted", "Secrets"], rows),
-        age(newest)
+        ago(newest)
     )
 }
 
