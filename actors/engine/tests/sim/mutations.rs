@@ -96,6 +96,7 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
 /// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::MissingRowsVouchedFor, 183),
+    (Mutation::OverwrittenDotForgotten, 130),
     (Mutation::OwnClockLeftOutOfMerges, 23),
     (Mutation::RepairedOnAReadQuorum, 59),
     (Mutation::TokenOfAnotherItemAccepted, 12),
@@ -220,7 +221,7 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
         Mutation::ProposalKnownByItsBallot,
         &[of_a_cluster::acknowledged::DURABLE, of_a_cluster::serial::CHOSEN],
     ),
-    (Mutation::RegisterCoveredByAMinority, &[of_a_cluster::context::TRUE]),
+    (Mutation::RegisterCoveredByAMinority, &[of_a_cluster::context::TRUE, of_a_cluster::serial::STORED]),
     (Mutation::RefusedWithoutTheRepair, &[of_a_cluster::acknowledged::READ]),
     (Mutation::RefusalNotRecorded, &[of_a_cluster::serial::CHOSEN, of_a_cluster::serial::KEPT]),
     (Mutation::OutcomeReadAtTheLeaderOnly, &[of_a_cluster::serial::ONCE]),
@@ -242,5 +243,6 @@ pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
     (Mutation::OpenProposalIgnored, 178),
     (Mutation::ProposalKnownByItsBallot, 262),
     (Mutation::AnsweredBeforeTheStore, 10),
+    (Mutation::RegisterCoveredByAMinority, 18),
     (Mutation::OutcomeReadAtTheLeaderOnly, 47),
 ];
