@@ -124,7 +124,6 @@ impl Engine {
         let mut rng = StdRng::from_seed(settings.seed);
         let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
         let EngineStores { store, lane, positions, incarnation } = stores;
-        data_loss::revoke_after_restore(node, &control, settings.limits.restored_at_ms).await;
         let quotas = QuotaTracker::new(node, control.clone(), Arc::clone(&store));
         let parts = ShardParts {
             node,

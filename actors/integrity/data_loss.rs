@@ -7,8 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::whole_file;
 use troupe_control as control;
@@ -48,16 +47,6 @@ pub fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) 
 pub fn may_read(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
     let may_vote = may_vote(node, control.clone(), incarnation.clone());
     Arc::new(move |shard| may_vote(shard) || reads_unverified(&control, &incarnation))
-}
-
-/// Revokes the credentials from before a [restore](last_restore_ms) of shards that have no other replica.
-pub async fn revoke_after_restore(node: NodeId, control: &Control, up_to_ms: u64) {
-    if up_to_ms > 0
-        && control.snapshot().layout.holds_any_alone(node)
-        && let Err(error) = control.change(Command::RevokeAll { key: None, up_to_ms }).await
-    {
-        log::error!("revoked temporary credentials may work again until the next start: {error}");
-    }
 }
 
 fn reads_unverified(control: &Control, incarnation: &IncarnationHandle) -> bool {
@@ -110,6 +99,34 @@ impl DataLossStatus {
         self.incarnation.trust().await;
         self.control.accept_lost_promises().await;
         Ok(())
+    }
+
+    /// After the first start on a copy of the store: revokes the temporary credentials from before this call, because the
+    /// copy may lack revocations. Peers that know a later state of this node make that needless.
+    pub async fn revoke_after_restore(&self) {
+        let started = monotonic_now();
+        if !self.control.snapshot().layout.holds_any_alone(self.node) {
+            let mut statuses = self.incarnation.status_changes();
+            let data = || self.incarnation.status().data;
+            _ = statuses.wait_for(|()| data() != DataState::Verifying).await;
+            if data() != DataState::Intact {
+                return;
+            }
+        }
+        loop {
+            let now = self.shards.time().now().current();
+            if let Some(now) = now.ok().filter(|_| self.control.snapshot().layout.is_assigned()) {
+                let waited_ms = monotonic_now().duration_since(started).as_millis();
+                let up_to_ms = now.0.saturating_sub(waited_ms.try_into().unwrap_or(0));
+                match self.control.change(Command::RevokeAll { key: None, up_to_ms }).await {
+                    Ok(_) => return,
+                    Err(error) => {
+                        log::warn!("temporary credentials get 503 until a restore is recorded: {error}")
+                    }
+                }
+            }
+            tokio::time::sleep(JOINING_INTERVAL).await;
+        }
     }
 
     /// Starts verification. Returns the task that keeps it up to date.
@@ -259,15 +276,19 @@ pub fn has_store(metadata_dir: &Path) -> bool {
     folder_identity(metadata_dir).is_some()
 }
 
-/// When the node first started on this copy of its store; 0 if it created the store itself. In doubt that is now.
-pub fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> u64 {
-    let folder = folder_identity(metadata_dir).unwrap_or_default().to_string();
-    let saved = std::fs::read_to_string(metadata_dir.join(FILE)).unwrap_or_default();
-    let saved = saved.trim().split_once(' ').filter(|(saved, _)| *saved == folder);
-    if let Some(time) = saved.and_then(|(_, time)| time.parse().ok()) {
-        return time;
+/// When the node first started on this copy of its store; 0 if it created the store itself. `None` if that may be now.
+pub fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> Option<u64> {
+    if !had_store {
+        return Some(record_restore(metadata_dir, 0));
     }
-    record_restore(metadata_dir, if had_store { cluster_now().0 } else { 0 })
+    let folder = folder_identity(metadata_dir).unwrap_or_default().to_string();
+    let saved = std::fs::read_to_string(metadata_dir.join(FILE)).ok()?;
+    saved.trim().split_once(' ').filter(|(saved, _)| *saved == folder)?.1.parse().ok()
+}
+
+/// Makes the next start count as the first on a copy.
+pub fn forget_restore(metadata_dir: &Path) -> std::io::Result<()> {
+    whole_file::replace(metadata_dir, FILE, b"")
 }
 
 /// Saves `time_ms` as the result of later calls of [`last_restore_ms`], and returns it.

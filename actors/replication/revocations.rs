@@ -51,6 +51,8 @@ struct CachedUsers {
     users: BTreeMap<User, UserRevocations>,
     /// Since the idle ones were dropped.
     added: usize,
+    /// Whether the store may lack revocations, so that no read counts.
+    is_distrusted: bool,
 }
 
 impl UserRevocations {
@@ -171,7 +173,19 @@ impl Replicas {
         }
     }
 
+    /// Admits no temporary credentials from this call until `repair` has ended. Call it before the node serves.
+    pub fn distrust_revocations_during<F: Future>(self, repair: F) -> impl Future<Output = ()> {
+        self.revocation_cache().lock().is_distrusted = true;
+        async move {
+            repair.await;
+            self.revocation_cache().lock().is_distrusted = false;
+        }
+    }
+
     async fn refresh(&self, user: &User, known: &UserRevocations) {
+        if self.revocation_cache().lock().is_distrusted {
+            return;
+        }
         let began = lease_now();
         if let Some((revocations, _)) = self.read_revocations(user).await {
             known.learn(revocations, Some(began));

@@ -18,7 +18,7 @@ use troupe_base::cluster_time::{ClusterClock, SavedTime};
 use troupe_base::limits::CLOCK_SAVE_INTERVAL_MS;
 use troupe_base::whole_file::WholeFile;
 
-const FILE: &str = "last-time";
+pub(super) const FILE: &str = "last-time";
 
 /// How often the saver looks for a jump of the clock.
 const CHECK_INTERVAL_MS: u64 = 1000;

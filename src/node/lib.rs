@@ -41,7 +41,7 @@ use parts::{NodeParts, Sample};
 use rpc::Rpc;
 use servers::{Certificates, K2vPort, UnopenedPort};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -151,9 +151,11 @@ impl Node {
         let mut rpc = Rpc::bind(config, &identity, &lane.store, disk.clone())?;
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
-        let settings = engine_settings(config, program, &identity, &threads, had_store);
-        let configured = settings.first_parameters.clone();
         let clock = last_time::resumed_clock(dir);
+        let last_restore_ms = data_loss::last_restore_ms(dir, had_store);
+        let restored_at_ms = last_restore_ms.unwrap_or(clock.now().estimate.0);
+        let settings = engine_settings(config, program, &identity, &threads, restored_at_ms);
+        let configured = settings.first_parameters.clone();
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
         let Engine { control, shards, replicas, .. } = engine.clone();
         for warning in config_mismatches(control.snapshot().layout.version(), &configured)
@@ -163,6 +165,9 @@ impl Node {
             log::warn!("{warning}");
         }
         let time_saver = TimeSaver::start(dir, clock);
+        if last_restore_ms.is_none() {
+            finish_restore(&engine, dir.clone());
+        }
 
         let stop = Stop::default();
         let metrics = Arc::new(CallMetrics::default());
@@ -382,12 +387,21 @@ fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, Nod
     })
 }
 
+/// The restore is recorded last, so a node that stops before that begins again.
+fn finish_restore(engine: &Engine, dir: PathBuf) {
+    let Engine { data_loss, shards, replicas, .. } = engine.clone();
+    actix_rt::spawn(replicas.distrust_revocations_during(async move {
+        data_loss.revoke_after_restore().await;
+        data_loss::record_restore(&dir, shards.change_logs().restored_at_ms());
+    }));
+}
+
 fn engine_settings(
     config: &Config,
     program: Program,
     identity: &Identity,
     threads: &EngineThreads,
-    had_store: bool,
+    restored_at_ms: u64,
 ) -> EngineSettings {
     let hostname = troupe_admin::hostname();
     EngineSettings {
@@ -401,7 +415,7 @@ fn engine_settings(
             item_bytes_max: config.requests.item_bytes_max,
             tombstone_delay_ms: u64::try_from(config.requests.tombstone_delay.as_millis())
                 .unwrap_or(u64::MAX),
-            restored_at_ms: data_loss::last_restore_ms(&config.metadata_dir, had_store),
+            restored_at_ms,
             ..ShardLimits::default()
         },
         shard_threads: threads.shards.iter().map(Arbiter::handle).collect(),

@@ -18,7 +18,7 @@ use troupe_base::whole_file::sync_dir;
 use troupe_config::Config;
 use troupe_control::NewCluster;
 use troupe_gateway::watchdog::Beats;
-use troupe_integrity::data_loss::record_restore;
+use troupe_integrity::data_loss::forget_restore;
 use troupe_store::Snapshot;
 
 /// Holds the new key until the control plane names it.
@@ -72,8 +72,8 @@ impl NewClusterPlan {
         let made = self.cluster.make(self.lane.handle.clone()).await;
         self.lane.stop().await.close_clean()?;
         made?;
-        record_restore(&self.dir, wall_now().0);
         let failed = |source| NodeError::MetadataDir { path: self.dir.clone(), source };
+        forget_restore(&self.dir).map_err(failed)?;
         fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
         sync_dir(&self.dir).map_err(failed)?;
         for file in [known_peers::FILE, "incarnation", removed::FILE] {

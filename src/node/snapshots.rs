@@ -6,9 +6,9 @@
 //!                       /20310201T000000Z.partial     being written or removed, or left by a crash
 //! ```
 //!
-//! Each is a `metadata_dir` that a node can start with: the store, the node's key, and their checksums.
+//! Each is a `metadata_dir` that a node can start with: the store, the node's key and time, and their checksums.
 
-use super::identity;
+use super::{identity, last_time};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -263,10 +263,13 @@ impl SnapshotsInner {
             (Err(CopyError::Cancelled), Some(reason)) => return Err(reason),
             (copied, _) => copied?,
         }
-        let key = partial.join(identity::KEY_FILE);
-        fs::copy(self.metadata_dir.join(identity::KEY_FILE), &key)
-            .and_then(|_| File::open(&key)?.sync_all())
-            .map_err(failed(&key))?;
+        let copy = |name| {
+            let path = partial.join(name);
+            fs::copy(self.metadata_dir.join(name), &path).and_then(|_| File::open(&path)?.sync_all())
+        };
+        copy(identity::KEY_FILE).map_err(failed(partial))?;
+        // With it, a start from the snapshot notices an older clock. A node whose disk was full has none.
+        let _ = copy(last_time::FILE);
         checksums::write(partial).map_err(failed(partial))
     }
 }

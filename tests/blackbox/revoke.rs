@@ -3,15 +3,11 @@
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;
 use serde_json::json;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use troupe_harness::admin::{READ, wait_for_pollers};
-use troupe_harness::{Client, Node, Signing, check_error, wait_for_status, wait_for_text};
+use troupe_harness::{Client, Node, Signing, check_error, now_ms, wait_for_status, wait_for_text};
 
 const OWN: &str = "u/ann/a";
-
-fn now_ms() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap()
-}
 
 fn presigning(client: &Client) -> Signing {
     Signing { presigned_for: Some(Duration::from_secs(600)), states_payload: false, ..client.signing() }

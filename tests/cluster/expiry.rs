@@ -1,9 +1,10 @@
 //! Values expire by the cluster's time: a clock that jumps destroys none of them.
 
+use crate::users::read_as_user;
 use serde_json::json;
 use std::path::PathBuf;
 use troupe_harness::{
-    BUCKET, Client, Cluster, Home, Item, Response, faketime, now_s, wait_for_status, wait_for_text,
+    BUCKET, Client, Cluster, Home, Item, Response, faketime, now_ms, now_s, wait_for_status, wait_for_text,
     wait_until,
 };
 
@@ -36,6 +37,10 @@ impl Clocked {
 
     fn restart(&mut self, at: usize, offset: &str) {
         self.cluster.stop(at);
+        self.start_with(at, offset);
+    }
+
+    fn start_with(&mut self, at: usize, offset: &str) {
         let file = self.set(at, offset);
         let environment = [
             ("LD_PRELOAD", self.library.to_str().unwrap()),
@@ -268,6 +273,9 @@ fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock
     let key = clocked.cluster.credentials.key_id.clone();
     put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
     put(&clocked.cluster.client(0), "ended", "expires", now_s() - 60);
+    let expiring = clocked.cluster.admin(0).create_key("expiring", "garage");
+    clocked.cluster.command(0, &["key", "set", &expiring.key_id, "--expires-in", "1h"]);
+    clocked.cluster.command(0, &["bucket", "allow", BUCKET, "--read", "--key", &expiring.key_id]);
     clocked.restart(0, "-30d");
     wait_for_text("time_unknown", || clocked.cluster.try_command(0, &["alarms"]).text());
 
@@ -284,25 +292,47 @@ fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock
         post("take", Some("jobs"), json!({ "lease": 5 })),
         post("transact", Some("jobs"), json!({ "ops": [{ "sk": "a", "enqueue": "", "delay": 5 }] })),
         post("revoke", None, json!({ "allPartitions": true })),
+        post("transact", Some("pk"), json!({ "ops": [{ "sk": "live", "get": true }] })),
+        post("take", Some("pk"), json!({ "start": "live", "singleItem": true })),
+        post("poll_range", Some("pk"), json!({})),
+        client.request("PUT", Some("pk"), &[("sort_key", "live")]).with("if-none-match", "*"),
     ];
     for request in refused {
         let answer = clocked.cluster.client(0).once().call(request);
         assert_eq!((answer.status, answer.header("x-troupe-applied")), (503, Some("no")), "{answer}");
     }
     let revoke = ["key", "revoke", &key, "--bucket", BUCKET, "--prefix", "u/"];
-    let refusal = clocked.cluster.try_command(0, &revoke).err;
-    assert!(refusal.contains("cannot trust its clock"), "{refusal}");
-    clocked.cluster.command(0, &["key", "set", &key, "--expires-in", "1h"]);
-    assert_eq!(
-        clocked.cluster.client(0).once().get("other", "plain").status,
-        503,
-        "the key may have expired"
-    );
+    for command in [&revoke[..], &["key", "set", &key, "--expires-in", "1h"]] {
+        let refusal = clocked.cluster.try_command(0, command).err;
+        assert!(refusal.contains("cannot trust its clock"), "{refusal}");
+    }
+    let expiring = client.with_key(&expiring);
+    assert_eq!(expiring.once().get("other", "plain").status, 503, "the key may have expired");
 
     clocked.set(0, "+0");
     wait_until_shown(&client, true);
     put(&client, "new", "ttl", TTL_S);
     clocked.cluster.command(0, &revoke);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_snapshot_that_starts_with_an_old_clock_revives_no_revoked_user() {
+    let mut clocked = Clocked::start(1);
+    let snapshot = PathBuf::from(clocked.cluster.command(0, &["meta", "snapshot", "-q"]).trim());
+    let issued = now_ms() + 1;
+    clocked.cluster.client(0).revoke(&json!({ "prefix": "u/ann/", "now": issued })).expect(204);
+    clocked.cluster.stop(0);
+    let home = clocked.cluster.home(0).path().to_owned();
+    std::fs::rename(snapshot, home.join("snapshot")).unwrap();
+    std::fs::remove_dir_all(home.join("meta")).unwrap();
+    std::fs::rename(home.join("snapshot"), home.join("meta")).unwrap();
+    clocked.start_with(0, "-30d");
+    wait_for_text("time_unknown", || clocked.cluster.try_command(0, &["alarms"]).text());
+
+    clocked.set(0, "+0");
+    assert_eq!(read_as_user(&clocked.cluster, 0, issued).status, 403);
+    assert_eq!(read_as_user(&clocked.cluster, 0, now_ms()).status, 404);
 }
 
 #[test]

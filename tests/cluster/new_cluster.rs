@@ -1,8 +1,11 @@
 //! One node's copy becomes a cluster of its own.
 
 use crate::faults::lose_disk;
+use crate::users::read_as_user;
+use serde_json::json;
 use std::path::Path;
 use troupe_harness::{Cluster, wait_for_text, wait_until};
+use troupe_harness::{now_ms, wait_for_status};
 
 const ITEMS: usize = 60;
 
@@ -104,6 +107,8 @@ fn nodes_that_all_go_back_to_their_snapshots_serve_again() {
         snapshot
     };
     let snapshots: Vec<String> = (0..3).map(take).collect();
+    let issued = now_ms();
+    cluster.client(0).revoke(&json!({ "prefix": "u/ann/" })).expect(204);
     (0..3).for_each(|at| cluster.stop(at));
     for (at, snapshot) in snapshots.iter().enumerate() {
         let home = cluster.home(at).path().to_owned();
@@ -121,4 +126,8 @@ fn nodes_that_all_go_back_to_their_snapshots_serve_again() {
     }
     let buckets = cluster.command(0, &["bucket", "list"]);
     assert!(buckets.contains("after-0") && !buckets.contains("after-2"), "{buckets}");
+    for at in 0..3 {
+        wait_for_status("the revoked user stays out", 403, || read_as_user(&cluster, at, issued));
+        read_as_user(&cluster, at, now_ms()).expect(404);
+    }
 }

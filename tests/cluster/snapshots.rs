@@ -1,18 +1,20 @@
 //! A member that restarts from a snapshot that it took while it served.
 
 use crate::faults::{WRITERS, wait_until_whole};
+use crate::users::read_as_user;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::path::Path;
-use troupe_harness::Cluster;
 use troupe_harness::home::find;
 use troupe_harness::load::{Load, check_all, for_a_while};
+use troupe_harness::{Cluster, now_ms};
 
 #[test]
 fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() {
     let mut cluster = Cluster::start(3);
     let load = Load::start(WRITERS, &cluster.k2v_addrs(), &cluster.credentials, 6);
     let mut rng = StdRng::seed_from_u64(6);
+    let issued = now_ms();
     for_a_while(&mut rng);
     let ran = cluster.try_command(0, &["meta", "snapshot", "--all"]);
     assert!(ran.is_success() && ran.err.contains("may lack acknowledged writes"), "{ran:?}");
@@ -42,4 +44,5 @@ fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() 
     wait_until_whole(&cluster, 2);
     for_a_while(&mut rng);
     check_all(&cluster, load);
+    assert_eq!(read_as_user(&cluster, 2, issued).status, 404, "the peers have all revocations");
 }

@@ -1,7 +1,15 @@
 //! Limits and revocations, given at one node and met at the others.
 
 use serde_json::{Value, json};
-use troupe_harness::{BUCKET, Cluster, check_error, now_s, wait_for_status};
+use troupe_harness::{BUCKET, Cluster, Response, check_error, now_s, wait_for_status};
+
+/// Reads an absent item with the temporary credentials of `u/ann/` that were `issued` at this Unix millisecond.
+pub(crate) fn read_as_user(cluster: &Cluster, at: usize, issued: u64) -> Response {
+    let policy = json!({
+        "expires": now_s() + 3600, "issued": issued, "bucket": BUCKET, "prefix": "u/ann/", "read": true,
+    });
+    cluster.client(at).delegated(&policy).get("u/ann/notes", "sk").settled()
+}
 
 #[test]
 fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_itself() {

@@ -68,6 +68,11 @@ pub fn now_s() -> u64 {
     UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
+/// Milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap()
+}
+
 /// How often a long test repeats: `TROUPE_TEST_<name>` from the environment, or `promised`.
 pub fn rounds(name: &str, promised: usize) -> usize {
     std::env::var(format!("TROUPE_TEST_{name}"))
