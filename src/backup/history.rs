@@ -38,7 +38,7 @@ pub(crate) async fn claim(
 }
 
 /// Fails if the repository's last backups include one of another history, and then marks the repository for restores.
-/// Returns the time until which the newest backup is complete.
+/// Also fails while a clock that may be old would date new backups before those. Returns the time until which the newest backup is complete.
 pub(crate) async fn check(
     cluster: Cluster<'_>,
     repository: &Repository,
@@ -52,6 +52,14 @@ pub(crate) async fn check(
     };
     let recent: Vec<Manifest> =
         repository.manifests(None).take(HISTORY_BACKUPS_MAX).try_take_while(is_recent).try_collect().await?;
+    if let Some(later) = recent.first().filter(|manifest| manifest.time > latest)
+        && !cluster.ask::<bool>(Request::IsTimeTrusted).await?
+    {
+        return Err(BackupError::Refused(format!(
+            "the backup of {} is later than the nodes' clocks: set them, or run `troupe repair trust-clock` if they are right",
+            later.time
+        )));
+    }
     let mut known_runs = BTreeSet::new();
     for manifest in recent {
         if !known_runs.contains(&manifest.run)

@@ -14,7 +14,7 @@ use std::num::NonZeroU64;
 use tokio::time::timeout;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, Partition, PartitionKey, SortKey};
-use troupe_base::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use troupe_base::limits::{CLOCK_OFF_MS, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::Item;
 use troupe_control::{
     Command, Control, ControlError, ImportChange, Imported, LimitChanges, NameError, Permissions, Quotas,
@@ -114,6 +114,10 @@ impl BackupService {
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
             Request::Note { run, time } => {
                 encode(&matches!(timeout(NOTE_PATIENCE, self.note(*run, *time)).await, Ok(Ok(()))))
+            }
+            Request::IsTimeTrusted => {
+                let time = replicas.time().now();
+                encode(&(time.earliest.0 <= time.agreed.0 + CLOCK_OFF_MS))
             }
             Request::Noted(run) => encode(&self.noted(*run).await?),
         })

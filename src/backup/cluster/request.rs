@@ -53,6 +53,8 @@ pub(crate) enum Request {
     Note { run: RunId, time: u64 },
     /// The latest time that was noted for a run, or zero: `Option<u64>`. `None` if too few replicas can tell.
     Noted(RunId),
+    /// Whether a majority of the nodes trust their clocks: a `bool`.
+    IsTimeTrusted,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -161,6 +163,7 @@ impl BackupRequest {
             | Request::FormerGrants(_)
             | Request::Note { .. }
             | Request::Noted(_)
+            | Request::IsTimeTrusted
             | Request::Release { .. } => false,
             Request::Write { is_dry_run, .. } => !is_dry_run,
             Request::CreateBucket(_)
@@ -189,7 +192,8 @@ impl BackupRequest {
             | Request::Hold { .. }
             | Request::Release { .. }
             | Request::Note { .. }
-            | Request::Noted(_) => return None,
+            | Request::Noted(_)
+            | Request::IsTimeTrusted => return None,
             Request::Describe { with_secrets: true } => "read all buckets and keys, with secrets".to_owned(),
             Request::Describe { with_secrets: false } => "read all buckets and keys".to_owned(),
             Request::Partitions { bucket, .. } | Request::Changes { bucket, .. } => {

@@ -83,6 +83,20 @@ async fn a_backup_from_the_future_hides_no_other_history_and_a_deleted_mark_hide
     assert!(warnings.contains("does not remember") && warnings.contains("dated in the future"), "{warnings}");
 }
 
+/// The nodes had run too briefly to trust the later time, so they could not tell that the earlier one was wrong.
+#[tokio::test(start_paused = true)]
+async fn a_doubted_clock_dates_no_backup_before_an_existing_one() {
+    let world = filled(2);
+    world.cluster.doubts_time.set(true);
+    let now = WallMs(BackupTime::now().0);
+    simulate_clocks(WallMs(now.0 + 86_400_000));
+    world.create().await.unwrap();
+    simulate_clocks(now);
+    assert!(world.create().await.unwrap_err().to_string().contains("trust-clock"));
+    world.cluster.doubts_time.set(false);
+    world.create().await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_cannot_store_notes_is_backed_up_and_not_taken_for_a_copy() {
     let world = filled(2);

@@ -49,6 +49,7 @@ pub(super) struct Model {
     pub(super) notes: RefCell<BTreeMap<RunId, u64>>,
     /// Whether it refuses notes.
     pub(super) is_full: Cell<bool>,
+    pub(super) doubts_time: Cell<bool>,
     /// By how much the answer to the next release of a hold is late.
     pub(super) stall: Cell<Duration>,
     rng: RefCell<StdRng>,
@@ -78,6 +79,7 @@ impl Model {
             history,
             notes,
             is_full,
+            doubts_time: Cell::default(),
             stall: Cell::default(),
             rng: rng.into(),
             rows,
@@ -188,6 +190,7 @@ impl Model {
                 self.notes.borrow_mut().insert(*run, *time);
                 encode(&true)
             }
+            Request::IsTimeTrusted => encode(&!self.doubts_time.get()),
             Request::Noted(run) => encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0))),
             Request::CreateBucket(_)
             | Request::CreateKey(_)
