@@ -27,15 +27,12 @@ use troupe_base::job::Progress;
 
 /// A node's part in the continuous backup of its cluster.
 pub struct ContinuousBackup {
-    /// Reads the cluster.
     pub service: BackupService,
-    /// Where the backups go.
     pub location: RepositoryLocation,
     pub recipient: Option<Recipient>,
     pub options: BackupOptions,
     /// The time from one backup to the next.
     pub interval: Duration,
-    /// Where it reports.
     pub status: Progress<BackupStatus>,
 }
 
@@ -56,7 +53,6 @@ pub struct BackupStatus {
 }
 
 impl BackupStatus {
-    /// The status of a node that starts now.
     pub fn starting() -> BackupStatus {
         BackupStatus {
             started: BackupTime::now(),

@@ -23,7 +23,6 @@ pub struct Retention {
     pub thin: Option<Duration>,
 }
 
-/// What a prune has done.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pruned {

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use troupe_base::ids::BucketId;
 
-/// The result of [`verify`].
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Verification {
@@ -31,7 +30,6 @@ pub struct Verification {
     pub bytes: u64,
     /// Encrypted objects that were checked but not decrypted, for lack of a private key.
     pub not_decrypted: u64,
-    /// What is wrong.
     pub faults: Vec<ObjectFault>,
 }
 

@@ -30,7 +30,6 @@ const WORKERS: usize = 1;
 /// How long a stop waits for calls in progress.
 const DRAIN_S: u64 = 5;
 
-/// The running servers.
 pub(super) struct AdminServers {
     /// The address of the port; `None` if there is none or if it is a second Unix socket.
     pub(super) addr: Option<SocketAddr>,
@@ -43,7 +42,6 @@ pub(super) struct AdminServers {
     failures: UnboundedSender<NodeError>,
 }
 
-/// The dependencies of the servers.
 pub(super) struct AdminParts {
     pub(super) node: Arc<NodeParts>,
     pub(super) data: Arc<dyn StoredData>,

@@ -38,7 +38,6 @@ pub enum IdentityError {
 
 /// A node's id and the key that proves it.
 pub struct Identity {
-    /// The public key.
     pub node: NodeId,
     pub(super) key: [u8; SECRET_KEY_LENGTH],
 }

@@ -24,7 +24,6 @@ pub(super) const FILE: &str = "peers";
 /// Larger than the file of any cluster. Bytes beyond it are not read.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// The file's contents.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct SavedPeers {
     pub(super) boot: u64,

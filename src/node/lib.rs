@@ -261,12 +261,10 @@ impl Node {
         self.k2v_port.open(self.prober.clone());
     }
 
-    /// The heartbeat counters of the node's threads.
     pub fn beats(&self) -> Beats {
         self.beats.clone()
     }
 
-    /// The TLS certificates of the node's ports.
     pub fn certificates(&self) -> Certificates {
         self.certificates.clone()
     }

@@ -30,7 +30,6 @@ pub struct NewClusterPlan {
     lane: Lane,
     /// The id that the node will have.
     pub node: NodeId,
-    /// The contents of the new cluster.
     pub cluster: NewCluster,
 }
 

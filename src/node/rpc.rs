@@ -93,7 +93,6 @@ impl Rpc {
         self.peers_file.boot
     }
 
-    /// The transport, for the engine of `node`.
     pub(super) fn transport(&self, node: NodeId) -> EngineTransport {
         let addr = self.public_addr.as_deref().and_then(|addr| AdvertisedAddr::new(addr).ok());
         let tcp = Arc::clone(&self.tcp);

@@ -45,7 +45,6 @@ pub(super) struct K2vPort {
     opening: Option<JoinHandle<()>>,
 }
 
-/// The state needed to open the port.
 pub(super) struct UnopenedPort {
     pub(super) server: Server,
     pub(super) gate: AcceptGate,

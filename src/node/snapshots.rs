@@ -47,7 +47,6 @@ const AUTOMATIC_MAX: usize = 2;
 /// How often the node checks whether an automatic snapshot is due, and the delay before a failed one is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why a snapshot was not taken.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SnapshotError {
     #[error(

@@ -104,7 +104,6 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Installs the handlers.
     pub fn listen() -> Result<StopSignals, NodeError> {
         let listen = |kind| signal(kind).map_err(NodeError::Signals);
         let terminate = listen(SignalKind::terminate())?;

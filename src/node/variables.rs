@@ -22,7 +22,6 @@ const A_RATE_OF_BYTES: &str = "a positive number of bytes, such as 32MiB";
 const A_LIMIT_OF_BYTES: &str = "a positive number of bytes, such as 32MiB, or `unlimited`";
 const UNLIMITED: &str = "unlimited";
 
-/// The variables of a running node.
 #[derive(Clone)]
 pub(super) struct Variables {
     metadata_dir: PathBuf,
@@ -30,7 +29,6 @@ pub(super) struct Variables {
     repairs: Repairs,
 }
 
-/// The values of the variables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Rates {
     entropy: Rate,
@@ -62,7 +60,6 @@ impl Variables {
         variables
     }
 
-    /// All variables, by name.
     pub(super) fn all(&self) -> BTreeMap<&'static str, String> {
         formatted(self.rates())
     }

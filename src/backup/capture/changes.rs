@@ -67,7 +67,6 @@ impl<'a> ChangeWriter<'a> {
         self.next_numbers.borrow_mut().remove(&bucket);
     }
 
-    /// Uploads the pending changes if they exceed `bytes`.
     pub(super) async fn flush_above(&self, bytes: usize) -> Result<(), BackupError> {
         if self.pending_bytes.get() <= bytes {
             return Ok(());

@@ -41,7 +41,6 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::ids::{BucketId, ClusterId, NodeId};
 
-/// What a backup holds.
 #[derive(Clone, Default)]
 pub struct BackupOptions {
     /// Names or ids of buckets; none for all.

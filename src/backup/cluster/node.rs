@@ -33,9 +33,7 @@ use troupe_store::range::KeyRange;
 #[derive(Clone)]
 pub struct BackupService {
     pub node: NodeId,
-    /// For items.
     pub replicas: Replicas,
-    /// For buckets and keys.
     pub control: Control,
 }
 

@@ -132,7 +132,6 @@ pub struct ChangedItem {
 }
 
 impl RestoreCounts {
-    /// The items that are written.
     pub fn written(&self) -> u64 {
         self.added + self.changed + self.deleted
     }
@@ -215,7 +214,6 @@ impl BackupRequest {
         })
     }
 
-    /// The bytes that are sent.
     pub fn encode(&self) -> Vec<u8> {
         encode(&(VERSION, &self.0))
     }

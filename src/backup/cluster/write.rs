@@ -100,7 +100,6 @@ pub(super) fn reader_of(selection: Selection) -> Result<ItemsReader, BackupError
     }
 }
 
-/// The values of an item's [`Record`].
 pub(super) fn values_of(item: &Item<'_>) -> Vec<Option<RecordValue>> {
     let value = |value: &Value<'_>| {
         Some(RecordValue { bytes: value.bytes()?.to_vec(), expires_ms: value.expiry().map(Expiry::unix_ms) })

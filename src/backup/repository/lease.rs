@@ -35,7 +35,6 @@ pub(crate) struct Lease {
     pub(crate) renewed: BackupTime,
 }
 
-/// The leases of one run.
 pub(crate) struct Leases<'r> {
     pub(crate) repository: &'r Repository,
     pub(crate) run: RunId,

@@ -314,7 +314,6 @@ impl Repository {
         stream::once(hours).map_ok(move |start| stream::try_unfold(start, next)).try_flatten().boxed_local()
     }
 
-    /// The names of the folders within a folder.
     pub(crate) async fn folders(&self, folder: &str) -> Result<Vec<String>, BackupError> {
         let children = self.list(folder).await?.into_iter();
         Ok(children.filter(|child| child.object.is_none()).map(|child| child.name).collect())

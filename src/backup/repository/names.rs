@@ -90,7 +90,6 @@ pub(crate) struct Backup {
     pub(crate) contents: Contents,
 }
 
-/// One bucket of a [`Backup`].
 #[derive(Clone, Copy)]
 pub(crate) struct BucketBackup<'b> {
     run: RunId,

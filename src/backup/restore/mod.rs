@@ -85,7 +85,6 @@ pub struct RestoreReport {
     pub warnings: Vec<String>,
 }
 
-/// One bucket of a [`RestoreReport`].
 #[derive(Clone, Debug, Serialize)]
 pub struct RestoredBucket {
     /// Its name in the cluster.

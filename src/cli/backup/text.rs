@@ -152,13 +152,9 @@ pub(super) fn restored(done: &RestoreReport, options: &RestoreOptions) -> String
     text + &done.warnings.join("\n")
 }
 
-fn age(time: BackupTime) -> String {
-    duration(BackupTime::now().since(time).as_secs())
-}
-
 fn ago(time: BackupTime) -> String {
     match time.since(BackupTime::now()).as_secs() {
-        0..5 => format!("{} ago", age(time)),
+        0..5 => format!("{} ago", duration(BackupTime::now().since(time).as_secs())),
         ahead => format!("{} ahead of this machine's clock", duration(ahead)),
     }
 }
