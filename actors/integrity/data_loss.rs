@@ -121,7 +121,7 @@ impl DataLossStatus {
                 match self.control.change(Command::RevokeAll { key: None, up_to_ms }).await {
                     Ok(_) => return,
                     Err(error) => {
-                        log::warn!("temporary credentials get 503 until a restore is recorded: {error}")
+                        log::warn!("temporary credentials get 503 until a restore is recorded: {error}");
                     }
                 }
             }
