@@ -197,6 +197,7 @@ def parse_options():
     for name in options.sections:
         if name not in PAGES:
             parser.error(f"there is no section {name!r}. The sections are: {', '.join(PAGES)}")
+    options.build = f"profile `{options.program.resolve().parent.name}`" if options.program else "as packaged"
     options.program = options.program.resolve() if options.program else build_program()
     if options.benchmarks:
         options.benchmarks = {name: newest(options.benchmarks, name) for name in ["gateway", "scale"]}
@@ -225,13 +226,14 @@ def newest(folder, name):
 
 
 def origin(options):
-    """The program's commit, and the machine."""
+    """The program's commit and build, and the machine."""
     version = subprocess.run([options.program, "--version"], check=True, capture_output=True, text=True).stdout
     commit = re.search(r"commit ([^)]+)", version)
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     processor = " ".join(model[1].split()[:3]) if model else os.uname().machine
     gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    return f"{commit[0] if commit else version.strip()}, {len(os.sched_getaffinity(0))} cores, {processor}, {gib:.0f} GiB"
+    machine = f"{len(os.sched_getaffinity(0))} cores, {processor}, {gib:.0f} GiB"
+    return f"{commit[0] if commit else version.strip()}, {options.build}, {machine}"
 
 
 def measure(name, options, page):
