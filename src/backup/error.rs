@@ -46,7 +46,7 @@ pub enum BackupError {
     NoRepository(String),
     #[error(
         "the backups in {0} have vanished: mount its disk again, or begin anew in another place. \
-         `troupe backup create --new-repository` begins anew in this one"
+         `troupe backup create --new-repository {0}` begins anew in this one"
     )]
     Vanished(String),
     #[error(

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::future::ready;
 use troupe_base::ids::{ClusterId, NodeId};
 
-/// [Claims](Repository::claim) a repository for the commands, or for a node's continuous backup. The cluster notes the
+/// [Claims](Repository::claim) a repository for the commands, or also for a node's continuous backup. The cluster notes the
 /// location, and from then on an empty one is a disk that is not mounted, unless it `is_new`.
 pub(crate) async fn claim(
     cluster: Cluster<'_>,
@@ -25,14 +25,18 @@ pub(crate) async fn claim(
     shipper: Option<NodeId>,
     is_new: bool,
 ) -> Result<(), BackupError> {
-    let digest = Sha256::digest(encode(&(id, shipper, repository.location.absolute())));
-    let run = RunId(u64::from_be_bytes(std::array::from_fn(|at| digest[at])));
-    let noted: Option<u64> = cluster.ask(Request::Noted(run)).await?;
+    let note_of = |user: Option<NodeId>| {
+        let digest = Sha256::digest(encode(&(id, user, repository.location.absolute())));
+        RunId(u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
+    };
+    let noted: Option<u64> = cluster.ask(Request::Noted(note_of(shipper))).await?;
     let is_unused = noted == Some(0);
     repository.claim(id, !is_unused && !is_new).await?;
     if is_unused {
         // A cluster whose disks fail needs its backups most, so it goes on.
-        let _: bool = cluster.ask(Request::Note { run, time: 1 }).await?;
+        for user in [None, shipper] {
+            let _: bool = cluster.ask(Request::Note { run: note_of(user), time: 1 }).await?;
+        }
     }
     Ok(())
 }
