@@ -1039,13 +1039,16 @@ const termination = {
 
 /** For the signal of each `outlast`, a function that lets it go on for a time and the grace. Transfers call it. */
 const prolongers = new WeakMap()
+/** The last error of a call with this signal. */
+const lastErrors = new WeakMap()
 
 /** Repeats `attempt` after each error that may pass before `until`, a time of `performance.now`. */
 async function outlast({ until, signal, report }, attempt) {
   signal?.throwIfAborted()
   const over = new AbortController()
   signal?.addEventListener('abort', () => over.abort(signal.reason), { signal: over.signal })
-  const end = () => over.abort(new OutcomeUnknown('no node served the call within its wait'))
+  const why = () => lastErrors.get(over.signal)?.message ?? 'no answer'
+  const end = () => over.abort(new OutcomeUnknown(`no node served the call within its wait: ${why()}`))
   let timer
   const prolong = (time) => {
     clearTimeout(timer)
@@ -1636,6 +1639,7 @@ class Caller {
         return await attempt(endpoint, request, attempts.timeout())
       } catch (error) {
         if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
+        if (call.signal) lastErrors.set(call.signal, error)
         if (await attempts.throttle.waitOut(error, call.signal)) continue
         if (isTransient(error)) this.avoid(endpoint)
         const isRenewable = ENDED_CREDENTIALS.includes(error.code) && typeof this.#source === 'function'

@@ -87,7 +87,6 @@ impl Client {
         Ok(Client { http: builder.connect_timeout(CONNECT_TIMEOUT).build()?, url, socket: None })
     }
 
-    /// The value of `--endpoint`.
     pub(super) fn endpoint(&self) -> Option<&Url> {
         self.socket.is_none().then_some(&self.url)
     }

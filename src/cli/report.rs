@@ -79,7 +79,6 @@ pub(super) fn print(text: &str) -> io::Result<()> {
     }
 }
 
-/// A table with a header line.
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = plain();
     table.set_header(head.to_vec());
@@ -122,7 +121,6 @@ fn plain() -> Table {
     table
 }
 
-/// Renders a table with each line trimmed.
 fn trimmed(table: &Table) -> String {
     let lines = table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned());
     lines.collect::<Vec<_>>().join("\n")

@@ -158,7 +158,6 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
     ]
 }
 
-/// A node's capacity in words.
 pub(super) fn capacity(bytes: Option<u64>) -> String {
     bytes.map_or("gateway".to_owned(), |bytes| Bytes(bytes).to_string())
 }

@@ -98,7 +98,6 @@ pub(crate) enum Command {
     Man(manual::Man),
 }
 
-/// Parses the command line.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let mut words = arguments.iter().take_while(|word| *word != "--").map(|word| word.to_string_lossy());
     if words.any(|word| word.contains("k2v://") || word.contains("k2vs://")) {

@@ -22,7 +22,6 @@ impl Session {
         Self { globals, terminal, out }
     }
 
-    /// Resolves the connection settings.
     pub(crate) fn connection(&self) -> Result<Connection, Failure> {
         let options = self.globals.options.or_short(&self.globals.short);
         let terminal = self.terminal;
@@ -34,7 +33,6 @@ impl Session {
         Ok(resolved)
     }
 
-    /// The bucket that the command works on.
     pub(crate) fn bucket(&self) -> Result<Bucket, Failure> {
         let connection = self.connection()?;
         let name = connection.bucket_name()?;

@@ -104,6 +104,12 @@ test('frozen nodes end a finite wait after the grace', () =>
     },
   ))
 
+test('a wait that ends among refusals names the last', () =>
+  answeredBy(
+    () => Response.json({ code: 'ServiceUnavailable', message: 'no clock' }, { status: 503 }),
+    (kv) => assert.rejects(new Queue(kv.partition('p')).take({ wait: 0 }), { message: /within its wait.*no clock/ }),
+  ))
+
 test('a malformed answer is an error of the right class', () =>
   answeredBy(() => new Response('<html>'), async (kv) => {
     await assert.rejects(kv.partition('p').get('a'), Unavailable)

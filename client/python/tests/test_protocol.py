@@ -303,6 +303,12 @@ class Protocol(unittest.TestCase):
 
         self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait", asyncio.run, behind_other_calls())
 
+    @mock.patch("troupe_k2v._limits.WAIT_GRACE", 2)
+    def test_a_wait_that_ends_among_refusals_names_the_last(self) -> None:
+        refusal = b'HTTP/1.1 503 No\r\nconnection: close\r\n\r\n{"code": "ServiceUnavailable", "message": "no clock"}'
+        items = self.enterContext(k2v.Bucket("b", f"http://{self.serve(lambda _: [refusal])}", KEY))["p"]
+        self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait.*no clock", k2v.Queue(items).take, wait=0)
+
     def test_a_missing_variable_is_named(self) -> None:
         with mock.patch.dict(os.environ, {"K2V_URL": "", "K2V_ENDPOINT": " "}):
             self.assertRaisesRegex(k2v.InvalidRequest, "K2V_ENDPOINT", k2v.Bucket.from_env)

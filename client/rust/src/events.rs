@@ -311,12 +311,12 @@ impl Follower {
     }
 
     fn on_event(&mut self, raw: RawEvent) -> Result<(), Error> {
+        self.is_established = true;
         // The event has no status. If its cause is permanent, the next connection is refused with one.
         if raw.name == "error" {
             return Err(Error::Disconnected(String::from_utf8_lossy(&raw.data).trim().into(), None));
         }
         let event = parse(&raw)?;
-        self.is_established = true;
         let has_advanced = raw.id.is_some() && matches!(event, Some(Event::Item { .. } | Event::Prune(_)));
         if has_advanced || event == Some(Event::Ready) {
             self.failures_in_a_row = 0;

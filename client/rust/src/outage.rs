@@ -10,7 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-tokio::task_local!(static END: Cell<Instant>);
+tokio::task_local! {
+    static END: Cell<Instant>;
+    static CAUSE: Cell<Option<Error>>;
+}
+
+/// Keeps the error of a call that goes on, in case its task's wait ends first.
+pub(crate) fn blame(error: Error) {
+    _ = CAUSE.try_with(|cause| cause.set(Some(error)));
+}
 
 /// A transfer lets its task's wait go on for `time` and the grace.
 pub(crate) fn prolong(time: Duration) {
@@ -47,9 +55,12 @@ impl Reporter {
                 while END.with(Cell::get) > Instant::now() {
                     sleep_until(END.with(Cell::get)).await;
                 }
-                Err(Error::OutcomeUnknown(Box::new(Error::Timeout { after })))
+                Err(Error::OutcomeUnknown(Box::new(
+                    CAUSE.with(Cell::take).unwrap_or(Error::Timeout { after }),
+                )))
             };
-            let bounded = select(Box::pin(attempt(time_left())), Box::pin(overdue));
+            let bounded =
+                CAUSE.scope(Cell::default(), select(Box::pin(attempt(time_left())), Box::pin(overdue)));
             let error = match END.scope(Cell::new(started), bounded).await.factor_first().0 {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,

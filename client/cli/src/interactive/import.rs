@@ -167,7 +167,6 @@ impl Run<'_> {
             .try_for_each(|refusal| self.skip(refusal.number, &describe(&refusal)))
     }
 
-    /// Reports a skipped line.
     fn skip(&mut self, number: u64, why: &str) -> Result<(), Failure> {
         self.skipped.push(number);
         if self.is_json() {

@@ -45,7 +45,6 @@ impl Ls {
     }
 }
 
-/// The items that a query selects, as a stream.
 pub(crate) fn items(bucket: &Bucket, query: &BatchRead) -> Items {
     let mut items = bucket.items(&query.partition_key).range(query.range.clone());
     if query.conflicts_only {

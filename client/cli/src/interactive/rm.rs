@@ -221,7 +221,6 @@ async fn list(session: &mut Session, bucket: &Bucket) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reports how many items were deleted.
 pub(super) fn report(session: &mut Session, deleted: u64) -> Result<(), Failure> {
     match session.out.format_or(Format::Table) {
         Format::Table => session.out.line(&format!("{} deleted", count(deleted, "item"))),

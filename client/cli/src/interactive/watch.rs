@@ -1,6 +1,6 @@
 //! `watch`: a partition as it is, then every change.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Sentence};
 use crate::filter::Span;
 use crate::output::{Cell, Column, Format, Line, Out, Row, Table, key, text};
 use crate::session::Session;
@@ -52,7 +52,8 @@ impl Watch {
         let mut table = Table::new(COLUMNS).at_least(&WIDTHS_MIN);
         let bucket = session.bucket()?;
         let terminal = session.terminal;
-        let remark = move |error: &Error| terminal.remark(&format!("interrupted ({error}); trying again"));
+        let remark =
+            move |error: &Error| terminal.remark(&format!("interrupted ({}); trying again", Sentence(error)));
         let mut events = self.events(&bucket, remark).await;
         let mut event = "change";
         while let Some(received) =

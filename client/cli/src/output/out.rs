@@ -51,7 +51,6 @@ impl Out {
         self.format.unwrap_or(default)
     }
 
-    /// The requested format, if any.
     pub(crate) fn format(&self) -> Option<Format> {
         self.format
     }

@@ -149,7 +149,10 @@ class Reporter:
 
     def outlast(self, until: float, attempt: Callable[[], Steps[T]]) -> Steps[T]:
         """Repeats `attempt` after each error that may pass before the monotonic clock shows `until`."""
-        overdue = partial(OutcomeUnknown, "no node served the call within its wait")
+
+        def overdue(why: str) -> K2VError:
+            return OutcomeUnknown(f"no node served the call within its wait: {why}")
+
         failures = 0
         while True:
             try:
@@ -178,6 +181,7 @@ class Attempts:
         self._waits = call.waits + call.upload_time
         self._ends_at = time.monotonic() + min(deadline + self._waits, limits.DEADLINE_MAX)
         self._unknown: OutcomeUnknown | None = None
+        self._last: K2VError | None = None
         # The last attempt needs its share too: a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
@@ -190,11 +194,12 @@ class Attempts:
 
     def pause(self) -> Pause:
         longest = min(limits.BACKOFF_MAX, self._remaining()) if self._has_id else limits.BACKOFF_MAX
-        return backoff(self.failures, limits.BACKOFF_BASE, longest)
+        return replace(backoff(self.failures, limits.BACKOFF_BASE, longest), cause=self._last)
 
     def raise_if_final(self, error: K2VError, knows_cluster: bool) -> None:
         """Counts a failure, and raises the call's error unless another attempt is to follow."""
         self.failures += 1
+        self._last = error
         if isinstance(error, OutcomeUnknown):
             self._unknown = error
         was_turned_away = error.code == FOREIGN and (error.status or 0) < 500

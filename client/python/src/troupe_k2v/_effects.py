@@ -75,9 +75,10 @@ class Admit:
 
 @dataclass(slots=True)
 class Pause:
-    """Waits."""
+    """Waits, perhaps because of a failure."""
 
     seconds: float
+    cause: Exception | None = None
 
 
 @dataclass(slots=True)
@@ -125,15 +126,15 @@ def in_thread(function: Callable[[], T]) -> Future[T]:
 def bounded(
     steps: Steps[T],
     ends_at: float,
-    overdue: Callable[[], Exception],
+    overdue: Callable[[str], Exception],
     allows: Callable[[Effect], bool] = bool,
     grace: float | None = None,
 ) -> Steps[T]:
-    """Raises `overdue()` when the monotonic clock shows `ends_at`, or `allows` refuses an effect.
+    """Raises `overdue(last failure)` when the monotonic clock shows `ends_at`, or `allows` refuses an effect.
 
     With a `grace`, the end comes no sooner than that long after a transfer.
     """
-    failure = None
+    failure: Exception | None = None
     with closing(steps):
         try:
             effect = next(steps)
@@ -143,6 +144,7 @@ def bounded(
                         ends_at = max(ends_at, time.monotonic() + effect.seconds + grace)
                 elif isinstance(effect, Pause):
                     effect.seconds = min(effect.seconds, left)
+                    failure = effect.cause or failure
                 else:
                     effect.timeout = min(effect.timeout, left)
                 try:
@@ -156,4 +158,4 @@ def bounded(
                     effect = steps.send(result)
         except StopIteration as end:
             return cast(T, end.value)
-    raise overdue() from failure
+    raise overdue(str(failure or "") or "no answer") from failure

@@ -45,7 +45,10 @@ impl K2vClient {
             let elsewhere = self.inner.endpoints.has_other(&chosen);
             copies.knows_cluster = self.inner.was_answered.load(Ordering::Relaxed);
             match copies.failed(&error, policy, elsewhere, time_left(), rand::random()) {
-                Next::RepeatAfter(pause) => tokio::time::sleep(pause).await,
+                Next::RepeatAfter(pause) => {
+                    outage::blame(error);
+                    tokio::time::sleep(pause).await;
+                }
                 Next::NewId => copy = call.with_id(&self.request_id()),
                 Next::Fail => return Err(error),
                 Next::Unknown => return Err(Error::OutcomeUnknown(Box::new(error))),

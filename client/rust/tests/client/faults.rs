@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use k2v_client::{
     BatchDelete, Bucket, CausalityToken, Error, K2vClient, KeyRange, Lock, PollRange, Queue, RepeatWrites,
@@ -66,6 +67,28 @@ async fn a_frozen_server_ends_a_finite_wait_after_the_grace() {
             "{cause:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_wait_that_ends_among_refusals_names_the_last() {
+    let server = Server::start().await;
+    let client = server.builder().retry(RetryPolicy::default()).build().unwrap();
+    let queue = Queue::new(&client.bucket(BUCKET).partition("p"));
+    server.inject(&[Fault::Refuse(503, "NoClock"); 1000]);
+    let error = queue.take(Duration::ZERO, 1).await.unwrap_err();
+    assert!(format!("{error:?}").contains("NoClock"), "{error:?}");
+}
+
+#[tokio::test]
+async fn a_watch_goes_on_if_its_first_events_are_errors() {
+    let server = Server::start().await;
+    let bucket = bucket(&server, RepeatWrites::Never);
+    bucket.insert_item("p", "s", "v", None).await.unwrap();
+    server.inject(&[Fault::ErrorEvent; 3 * ALL]);
+    // After the faults, it learns that this server has no events.
+    let end = bucket.watch_partitions(["p"]).try_next().await.unwrap_err();
+    assert!(!matches!(end, Error::Disconnected(..)), "{end:?}");
+    assert!(server.arrived().len() > 3 * ALL);
 }
 
 #[tokio::test]

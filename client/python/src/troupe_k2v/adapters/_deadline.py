@@ -48,10 +48,10 @@ class _BoundedCaller:
                 was_sent = sent_since_pause = True
             return True
 
-        def overdue() -> Exception:
+        def overdue(why: str) -> Exception:
             if not was_sent:
                 return Unavailable("no node accepts connections")
             kind = Unavailable if call.safety is Safety.READ else OutcomeUnknown
-            return kind(f"no node served the call within {self._deadline:g} s")
+            return kind(f"no node served the call within {self._deadline:g} s: {why}")
 
         return bounded(self._caller.call(call, parse), ends_at, overdue, allows)

@@ -29,6 +29,11 @@ pub(super) fn page(status: u16) -> Response<Full<Bytes>> {
     answer.body("<html>something else</html>".into()).unwrap()
 }
 
+pub(super) fn error_event() -> Response<Full<Bytes>> {
+    let answer = Response::builder().header("content-type", "text/event-stream");
+    answer.body("event: error\ndata: {}\n\n".into()).unwrap()
+}
+
 pub(super) async fn answer(head: &Parts, body: &Bytes, store: &Store) -> Answer {
     let (bucket, pk) = match head.uri.path()[1..].split_once('/') {
         Some((bucket, pk)) => (decode(bucket), Some(decode(pk))),

@@ -46,6 +46,8 @@ pub(crate) enum Fault {
     Stall,
     /// A response with status 200 that is not K2V.
     Nonsense,
+    /// A stream of events whose first is an error.
+    ErrorEvent,
 }
 
 /// A request as it arrived.
@@ -233,6 +235,7 @@ async fn serve(request: Request<Incoming>, shared: Arc<Shared>) -> Result<Respon
         Some(Fault::HangUp) => return Err(Broken),
         Some(Fault::Stall) => std::future::pending().await,
         Some(Fault::Nonsense) => return Ok(answer::page(200)),
+        Some(Fault::ErrorEvent) => return Ok(answer::error_event()),
         Some(Fault::HangUpAfterwards) | None => {}
     }
     if let Err((status, code)) = signature::verify(&head, &body) {
