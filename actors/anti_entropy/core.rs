@@ -3,10 +3,8 @@
 use super::event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome};
 use super::limits::{AntiEntropyLimits, Throttle};
 use super::progress::{AntiEntropyProgress, FillProgress, RoundFailure};
-use super::round_queue::{
-    ComparisonStart, FinishedComparison, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison,
-};
-use super::schedule::{ReplicaPair, Schedule, Urgency};
+use super::round_queue::{ComparisonStart, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison};
+use super::schedule::{FinishedComparison, ReplicaPair, Schedule, Urgency};
 use crate::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
 use crate::message::{
     AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, ExpectedSides, RoundStart,
@@ -708,7 +706,6 @@ impl AntiEntropyCore {
         }
     }
 
-    /// Handles the outcome of a local round's merge.
     fn round_merged(
         &mut self,
         now_ms: u64,

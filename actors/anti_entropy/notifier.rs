@@ -53,7 +53,6 @@ impl ShardNotifier {
         })
     }
 
-    /// Queues a transition.
     pub(super) fn transition(&mut self, shard: ShardIndex, transition: Transition) -> Option<NotifierAction> {
         self.enqueue(shard, |next| {
             next.transitions.retain(|earlier| *earlier == Transition::Gained && transition != *earlier);

@@ -1,7 +1,7 @@
 //! The queued and running rounds of this node, and what each waits for.
 
 use super::event::{AskId, MergeId};
-use super::schedule::{ReplicaPair, Urgency};
+use super::schedule::{FinishedComparison, ReplicaPair, Urgency};
 use crate::message::{AntiEntropyRequest, ComparisonSide, QuietSide, RoundStart};
 use crate::round::Round;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,24 +9,6 @@ use troupe_base::ids::{NodeId, ShardIndex};
 
 /// The place in the queue that comes before the logical time of every comparison.
 const FRONT: u64 = 0;
-
-/// A finished comparison: all its merges are durable on the side that records it.
-pub(super) struct FinishedComparison {
-    pub(super) pair: ReplicaPair,
-    pub(super) own: ComparisonSide,
-    pub(super) theirs: ComparisonSide,
-    /// When it began, in this node's logical time.
-    pub(super) began: u64,
-    /// Whether this node initiated it.
-    pub(super) is_answer: bool,
-}
-
-impl FinishedComparison {
-    /// This node's side and the peer's, if both were quiet and equal from the start.
-    pub(super) fn quiet_sides(&self) -> Option<(QuietSide, QuietSide)> {
-        self.own.quiet().zip(self.theirs.quiet()).filter(|_| self.own.digest == self.theirs.digest)
-    }
-}
 
 /// The two sides at the start of a comparison.
 #[derive(Clone, Debug)]

@@ -3,7 +3,6 @@
 use super::limits::AntiEntropyLimits;
 use super::message::{ComparisonSide, QuietSide};
 use super::progress::PeerProgress;
-use super::round_queue::FinishedComparison;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex, WriterId};
 use troupe_shard::Moment;
@@ -24,6 +23,24 @@ pub(super) enum Urgency {
 pub(super) struct ReplicaPair {
     pub(super) shard: ShardIndex,
     pub(super) peer: NodeId,
+}
+
+/// A finished comparison: all its merges are durable on the side that records it.
+pub(super) struct FinishedComparison {
+    pub(super) pair: ReplicaPair,
+    pub(super) own: ComparisonSide,
+    pub(super) theirs: ComparisonSide,
+    /// When it began, in this node's logical time.
+    pub(super) began: u64,
+    /// Whether this node initiated it.
+    pub(super) is_answer: bool,
+}
+
+impl FinishedComparison {
+    /// This node's side and the peer's, if both were quiet and equal from the start.
+    pub(super) fn quiet_sides(&self) -> Option<(QuietSide, QuietSide)> {
+        self.own.quiet().zip(self.theirs.quiet()).filter(|_| self.own.digest == self.theirs.digest)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]

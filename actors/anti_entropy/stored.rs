@@ -20,7 +20,6 @@ pub struct StoredReplica<S> {
 /// The digest of an unreadable row. It differs from other replicas' digests, so that the damage is noticed.
 const DAMAGED: u64 = 1;
 
-/// The digest of a scanned item.
 fn digest_of(partition: PartitionHash, sort_key: &str, scanned: &ScannedItem<'_>) -> u64 {
     scanned.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
 }

@@ -5,11 +5,12 @@
 
 pub mod quota;
 mod replicas;
+mod revocation_cache;
 mod revocations;
 mod service;
 mod totals;
 
 pub use replicas::{ReplaceRowError, Replicas};
-pub use revocations::UserRevocations;
+pub use revocation_cache::UserRevocations;
 pub use service::ReplicaService;
 pub use totals::{CollectedTotals, RangeTotals};

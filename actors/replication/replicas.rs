@@ -1,7 +1,7 @@
 //! The entry point for all reads and writes.
 
 use crate::quota::{CallerQuotas, QuotaReservation, QuotaScope, QuotaScopes, WriteDemand};
-use crate::revocations::RevocationCache;
+use crate::revocation_cache::RevocationCache;
 use crate::service::ReplicaService;
 use crate::totals::{self, CollectedTotals, RangeTotals};
 use futures_util::future::join_all;

@@ -1,126 +1,27 @@
-//! Users' revocations: items in a bucket that no client can name, and each node's cache of them.
+//! Users' revocations: items in a bucket that no client can name.
 //!
 //! ```text
 //! bucket   hash of the key's id[16] ‖ "revocation store"
 //! item     the prefix and "r", or "/" and "all" for all partitions  →  postcard: [Revocation], one for each bucket
 //! ```
 //!
-//! Promise: no node admits revoked credentials [`CUT_OFF_AFTER_MS`] after the revocation was acknowledged. A node relies on
+//! Promise: no node admits revoked credentials `CUT_OFF_AFTER_MS` after the revocation was acknowledged. A node relies on
 //! a quorum read for that long from its start. It usually learns of a revocation at once, by [`Message::Revoked`].
 
 use crate::quota::{CallerQuotas, QuotaScope, WriteDemand};
 use crate::replicas::Replicas;
+use crate::revocation_cache::{User, UserRevocations};
 use futures_util::{StreamExt, stream};
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
-use tokio::sync::watch;
+use std::sync::Arc;
+use std::time::Duration;
 use troupe_base::clock::lease_now;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
-use troupe_base::limits::{
-    CUT_OFF_AFTER_MS, ITEM_BYTES_MAX_DEFAULT, REVOCATION_READS_MAX, REVOCATION_REFRESH_MS,
-    REVOCATION_USERS_MAX,
-};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::limits::{ITEM_BYTES_MAX_DEFAULT, REVOCATION_READS_MAX, REVOCATION_REFRESH_MS};
 use troupe_causality::{Context, Item, Value};
 use troupe_control::{KeyId, Revocation};
-use troupe_quorum::ReadError;
 use troupe_quorum::message::{Message, decode, encode};
 use troupe_shard::{ItemWrite, WriteError};
 use troupe_transport::Subsystem;
-
-/// A key, and the prefix of its temporary credentials.
-type User = (KeyId, Option<PartitionKey>);
-
-/// What this node knows of one user's revocations. It is kept up to date while a request holds a clone.
-#[derive(Clone, Debug, Default)]
-pub struct UserRevocations(Arc<watch::Sender<Known>>);
-
-#[derive(Debug, Default)]
-struct Known {
-    revocations: Vec<Revocation>,
-    /// When the latest successful read began.
-    read_at: Option<Instant>,
-}
-
-#[derive(Default)]
-pub(crate) struct RevocationCache(Mutex<CachedUsers>);
-
-#[derive(Default)]
-struct CachedUsers {
-    users: BTreeMap<User, UserRevocations>,
-    /// Since the idle ones were dropped.
-    added: usize,
-    /// Whether the store may lack revocations, so that no read counts.
-    is_distrusted: bool,
-}
-
-impl UserRevocations {
-    /// Whether one of them `covers` the caller's credentials.
-    ///
-    /// # Errors
-    /// [`ReadError::Unavailable`] if this node may have missed one.
-    pub fn any(&self, covers: impl FnMut(&Revocation) -> bool) -> Result<bool, ReadError> {
-        let is_revoked = self.0.borrow().revocations.iter().any(covers);
-        if is_revoked || self.is_fresh() { Ok(is_revoked) } else { Err(ReadError::Unavailable) }
-    }
-
-    /// Waits until this node learns of another revocation, counted from this call.
-    pub fn changed(&self) -> impl Future<Output = ()> + '_ {
-        let mut changes = self.0.subscribe();
-        // It cannot fail, because `self` holds the sender.
-        async move { _ = changes.changed().await }
-    }
-
-    fn is_fresh(&self) -> bool {
-        let is_recent = |at| lease_now() < at + Duration::from_millis(CUT_OFF_AFTER_MS);
-        self.0.borrow().read_at.is_some_and(|at| is_recent(at) || is_on(Mutation::StaleRevocationsTrusted))
-    }
-
-    fn learn(&self, revocations: Vec<Revocation>, read_at: Option<Instant>) {
-        self.0.send_if_modified(|known| {
-            let before = known.revocations.clone();
-            if read_at.is_some() && is_on(Mutation::RevocationsReplacedByRead) {
-                known.revocations.clear();
-            }
-            revocations.into_iter().for_each(|revocation| revocation.add_to(&mut known.revocations));
-            known.read_at = known.read_at.max(read_at);
-            known.revocations != before
-        });
-    }
-}
-
-impl RevocationCache {
-    /// A user who is not cached needs no update: a read that begins later finds the revocation.
-    pub(crate) fn learn(&self, revocation: Revocation) {
-        if let Some(known) = self.lock().users.get(&(revocation.key, revocation.prefix.clone())) {
-            known.learn(vec![revocation], None);
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CachedUsers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl CachedUsers {
-    fn get(&mut self, user: &User) -> UserRevocations {
-        if let Some(known) = self.users.get(user) {
-            return known.clone();
-        }
-        if self.added == REVOCATION_USERS_MAX {
-            self.drop_idle();
-        }
-        self.added += 1;
-        self.users.entry(user.clone()).or_default().clone()
-    }
-
-    fn drop_idle(&mut self) -> &BTreeMap<User, UserRevocations> {
-        self.users.retain(|_, known| Arc::strong_count(&known.0) > 1);
-        self.added = 0;
-        &self.users
-    }
-}
 
 impl Replicas {
     /// Stores a revocation, and tells all nodes. The revocations of its key may take `bytes_max` together.

@@ -1,6 +1,6 @@
 //! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions through the shards.
 
-use crate::revocations::RevocationCache;
+use crate::revocation_cache::RevocationCache;
 use crate::totals;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};

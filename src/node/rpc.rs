@@ -168,7 +168,6 @@ pub(super) struct Peering {
 }
 
 impl Peering {
-    /// Writes the metrics of the links to each peer.
     pub(super) fn write_links(&self, out: &mut Exposition) {
         let links = self.tcp.links();
         let links = || links.iter().map(|(node, link)| ([("peer", node.to_string())], link));

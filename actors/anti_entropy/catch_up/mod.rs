@@ -105,7 +105,6 @@ impl CatchUp {
             .is_some_and(|(nodes, _)| nodes.contains(&peer) && !self.compared.contains(&peer))
     }
 
-    /// The live layout versions changed.
     pub(crate) fn layout_changed(&mut self, me: NodeId, view: &ShardView) -> Option<Transition> {
         let before = self.task;
         let drops_early = is_on(Mutation::ShardDroppedBeforeTheVersionRetired);

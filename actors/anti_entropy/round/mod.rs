@@ -74,7 +74,6 @@ enum RoundPhase {
     Push,
 }
 
-/// A running round.
 pub(crate) struct Round {
     shard: ShardIndex,
     /// The peer's writer id when the round began.
@@ -161,7 +160,6 @@ impl Round {
         }
     }
 
-    /// Handles one input and returns the next step.
     pub(crate) fn step(
         &mut self,
         input: RoundInput,

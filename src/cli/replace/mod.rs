@@ -354,7 +354,6 @@ impl ReplaceArgs {
     }
 }
 
-/// A node, as messages name it.
 fn named(cluster: &ClusterState, id: &str) -> String {
     let hostname = cluster.node(id).and_then(|node| node.hostname.as_deref());
     hostname.map_or_else(|| short(id), |hostname| format!("{} ({hostname})", short(id)))
