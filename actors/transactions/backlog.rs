@@ -85,7 +85,6 @@ impl<C> Backlog<C> {
         group
     }
 
-    /// What a transaction is expected to cost.
     pub(super) fn cost(&self, transaction: &Transaction) -> usize {
         let items = items_of(transaction);
         let large = self.large_reads.get(&transaction.partition.hash);

@@ -167,6 +167,13 @@ impl MemoryNetwork {
         self.reconnect(a, b);
     }
 
+    /// Loses a link and restores it, which puts it on probation.
+    pub fn flap(&self, a: NodeId, b: NodeId) {
+        self.sever(a, b);
+        self.lock().pair(a, b).probation.fail(monotonic_now());
+        self.reconnect(a, b);
+    }
+
     /// Takes the link between two nodes down, and notifies both.
     pub fn sever(&self, a: NodeId, b: NodeId) {
         let mut inner = self.lock();

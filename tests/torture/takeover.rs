@@ -64,6 +64,8 @@ pub(crate) fn run() {
         });
         let gap = gaps.into_iter().flatten().max().expect("there are clients");
         arena.say(&format!("{name} of node {at}: no success for {gap:.1?}, and {calm:.1?} when calm"));
+        // Each of the two links fails at its own first large packet, and so the second may begin to when the first is lost.
+        let bound = if name == "small-mtu" { bound + GAP_MAX } else { bound };
         if gap > promised(bound) {
             arena.findings.add(format!("{name} of node {at} stopped transactions for more than {bound:.1?}"));
         }

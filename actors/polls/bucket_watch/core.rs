@@ -107,7 +107,6 @@ impl WatchTable {
         id
     }
 
-    /// Removes a watcher.
     pub(crate) fn remove(&mut self, id: WatcherId) {
         self.unlist(id);
         self.watchers.remove(&id);

@@ -62,7 +62,6 @@ impl Capacity {
         self.open_connections() > 0 || self.requests.taken() > 0
     }
 
-    /// The number of connections that are open.
     pub(crate) fn open_connections(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }

@@ -291,7 +291,6 @@ impl Grant {
         }
     }
 
-    /// The admitted access key.
     pub(crate) fn key(&self) -> KeyId {
         self.terms.requester.key
     }

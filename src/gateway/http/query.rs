@@ -84,7 +84,6 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
-    /// The names of all its parameters.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         let known = [
             ("sort_key", self.sort_key.is_some()),

@@ -146,7 +146,6 @@ impl CallMetrics {
 pub(crate) struct Denials(Mutex<BTreeMap<(&'static str, String, String), u64>>);
 
 impl Denials {
-    /// Counts one request.
     pub(crate) fn count(&self, reason: &'static str, key: &str, bucket: &str) {
         let mut series = (reason, key.to_owned(), bucket.to_owned());
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);

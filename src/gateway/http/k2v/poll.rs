@@ -52,7 +52,6 @@ impl PollTerms {
     }
 }
 
-/// What one read of a poll found.
 pub(super) enum PollRead {
     Changed(HttpResponse),
     /// Nothing new at `readers`. The poll reads again at `expiry`, when a value ends or a marker is to be renewed.

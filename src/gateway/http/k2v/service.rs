@@ -160,7 +160,6 @@ impl Admitted<'_> {
         Ok((self.partition()?, SortKey::new(sort_key)?))
     }
 
-    /// The causality token of a write.
     pub(super) fn token(&self) -> Result<Option<&str>, ApiError> {
         let mut tokens = self.head.headers().get_all(TOKEN_HEADER);
         let rule = |rule| ApiError::Header { name: "x-garage-causality-token", rule };
