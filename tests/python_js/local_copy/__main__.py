@@ -34,7 +34,7 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
             with ExitStack() as devices:
                 user = User(store, devices)
                 kinds = {
-                    "python": lambda **options: PythonDevice(user, Path(folder), options),
+                    "python": lambda **options: PythonDevice(user, Path(folder), page_url, options),
                     "javascript": lambda **options: BrowserDevice(user, browser, page_url, options),
                 }
                 try:

@@ -4,6 +4,7 @@ import json
 import logging
 import os
 import sys
+from urllib.request import ProxyHandler, build_opener
 
 from troupe_k2v import DELETE, Bucket, Credentials, K2VError, LocalCopy
 
@@ -13,9 +14,13 @@ def words_of(item) -> set[str]:
 
 
 class Application:
-    def open(self, name, bucket, partition_key, merge, credentials):
+    def open(self, name, bucket, partition_key, merge):
+        def credentials():
+            with build_opener(ProxyHandler({})).open(sys.argv[1] + name) as answer:
+                return Credentials(*json.load(answer).values())
+
         self.merges, self.changed = [], set()
-        partition = Bucket(bucket["bucket"], bucket["endpoints"], Credentials(*credentials.values()))[partition_key]
+        partition = Bucket(bucket["bucket"], bucket["endpoints"], credentials)[partition_key]
         self.copy = LocalCopy.open(partition, name, merge=merge and self.merge, on_change=self.note)
 
     def note(self, keys):

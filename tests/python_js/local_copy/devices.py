@@ -36,7 +36,7 @@ class Device:
         """Adds a tab."""
         self.tabs.append(self.new_tab())
         bucket = {"bucket": BUCKET, "endpoints": self.link.endpoints}
-        self.call("open", self.name, bucket, self.user.partition.key, self.merge, self.user.credentials(**self.limits))
+        self.call("open", self.name, bucket, self.user.partition.key, self.merge)
 
     def call(self, name: str, *arguments, tab: int = -1):
         result = self.run(self.tabs[tab], name, arguments)
@@ -57,12 +57,13 @@ class Device:
 
 
 class PythonDevice(Device):
-    def __init__(self, user: User, folder: Path, options: dict) -> None:
+    def __init__(self, user: User, folder: Path, url: str, options: dict) -> None:
         self.folder = folder
+        self.url = url
         super().__init__(user, options)
 
     def new_tab(self) -> subprocess.Popen:
-        command = [sys.executable, HERE / "device.py"]
+        command = [sys.executable, HERE / "device.py", self.url]
         return subprocess.Popen(command, cwd=self.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def run(self, tab: subprocess.Popen, name: str, arguments: tuple):
