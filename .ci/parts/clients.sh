@@ -84,7 +84,7 @@ javascript_client() {
     fi
 }
 
-# In the long tier: all stories of tests/python_js/local_copy, and its game from ten new seeds, on one node and on three.
+# In the long tier: the stories of tests/python_js/local_copy, and its game from five new seeds, on one node and again on three.
 local_copies() {
     if ! provide chromium || ! provide_python console; then
         skip "LocalCopy under random faults" "Chromium or Playwright cannot be installed here"
@@ -93,7 +93,7 @@ local_copies() {
     program
     draw_seed TROUPE_TEST_SEED
     try_local_copies client/javascript 1 stories $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 4)))
-    try_local_copies client/javascript 3 $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
+    try_local_copies client/javascript 3 stories $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
 }
 
 try_local_copies() { # JAVASCRIPT-PACKAGE NODES TRIAL...

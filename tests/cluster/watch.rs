@@ -97,9 +97,16 @@ fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
 #[ignore = "slow: run `.ci/run`"]
 fn a_device_that_returns_after_restarts_and_forgotten_deletions_downloads_a_twentieth_at_most() {
     for nodes in [1, 3] {
-        let downloads = measure(&mut Cluster::start_under(nodes, "", &[SHORT_TOMBSTONE_DELAY]), 2000);
+        let downloads = measure(&mut Cluster::start_under(nodes, "", &[SHORT_TOMBSTONE_DELAY]), 2000, 2);
         assert!(20 * downloads.pruned <= downloads.first, "{nodes} nodes: {downloads:?}");
     }
+}
+
+#[test]
+#[ignore = "slow: run `.ci/run`"]
+fn a_device_catches_up_while_the_replicas_still_list_a_forgotten_deletion_as_a_recent_change() {
+    let downloads = measure(&mut Cluster::start_under(3, "", &[SHORT_TOMBSTONE_DELAY]), 2000, 0);
+    assert!(20 * downloads.pruned <= downloads.first, "{downloads:?}");
 }
 
 #[test]

@@ -21,9 +21,9 @@ pub struct Downloads {
     pub listed: usize,
 }
 
-/// While the device is away, nine items are replaced and one is deleted. Then every node is killed twice, other users write
-/// and delete, and the tombstone is collected. The nodes must have [`SHORT_TOMBSTONE_DELAY`].
-pub fn measure(cluster: &mut Cluster, items: usize) -> Downloads {
+/// While the device is away, nine items are replaced and one is deleted. Then every node is killed `restarts` times, while
+/// other users write and delete, and the tombstone is collected. The nodes must have [`SHORT_TOMBSTONE_DELAY`].
+pub fn measure(cluster: &mut Cluster, items: usize, restarts: usize) -> Downloads {
     // As long as a UUID.
     let key = |number: usize| format!("{number:036}");
     let client = cluster.client(0);
@@ -38,7 +38,7 @@ pub fn measure(cluster: &mut Cluster, items: usize) -> Downloads {
         client.put(PARTITION, &key(number), Some(&token(number)), "y".repeat(VALUE_BYTES)).expect(204);
     }
     client.delete(PARTITION, &key(1), Some(&token(1))).expect(204);
-    for round in 0..2 {
+    for round in 0..restarts {
         for at in 0..cluster.members.len() {
             cluster.kill(at);
             cluster.start_node(at);
@@ -49,6 +49,7 @@ pub fn measure(cluster: &mut Cluster, items: usize) -> Downloads {
         }
     }
     // In a cluster that takes several comparisons.
+    cluster.release_permit();
     wait_within(3 * TIMEOUT, "the deletion is forgotten", || match client.get(PARTITION, &key(1)) {
         answer if answer.status == 404 => Ok(()),
         answer => Err(answer.to_string()),

@@ -225,7 +225,7 @@ impl ChangesRead {
                     return self.read(keys, lists, upto);
                 }
                 read.upto = read.upto.or(upto);
-                if self.has_missed(&read, &lists) {
+                if self.has_missed(&read, &lists) && !self.seen.is_lasting() {
                     return vec![Effect::Expired];
                 }
                 let candidates = self.seen_of(&read, &lists);
@@ -434,7 +434,6 @@ impl ChangesRead {
         Effect::Emit(page)
     }
 
-    /// The replicas that recognise their pair in the client's marker.
     fn witnesses(&self) -> impl Iterator<Item = &ReplicaChanges> {
         self.replicas.iter().filter(|replica| knows_marker(replica))
     }

@@ -18,6 +18,14 @@ fn written() -> Item<'static> {
 
 /// Of three replicas, the first has committed and reported an item that the others lack.
 fn read() -> ChangesRead {
+    read_since(marker())
+}
+
+fn marker() -> SeenMarker {
+    SeenMarker { seen: (1..=3).map(|writer| (WriterId(writer), 4)).collect() }
+}
+
+fn read_since(seen: SeenMarker) -> ChangesRead {
     let replica = |(at, node): (usize, &NodeId)| {
         let keys = if at == 0 { BTreeSet::from(["k".to_owned()]) } else { BTreeSet::new() };
         ReplicaChanges {
@@ -28,7 +36,6 @@ fn read() -> ChangesRead {
         }
     };
     let replicas = NODES.iter().enumerate().map(replica).collect();
-    let seen = SeenMarker { seen: (1..=3).map(|writer| (WriterId(writer), 4)).collect() };
     ChangesRead::new(
         KeyRange::all(),
         seen,
@@ -161,14 +168,17 @@ fn a_replica_that_is_lost_before_the_first_page_is_not_covered_by_the_marker() {
 }
 
 #[test]
-fn a_tombstone_collected_before_it_is_read_expires_the_marker() {
-    let mut read = read();
-    read.next_page();
-    let hashes = NODES.iter().map(|node| (*node, BTreeMap::new())).collect();
-    let items = Vec::new();
-    let differing = Vec::new();
-    let gone = ItemsRead { items, upto: None, differing, clock: Context::empty(), hashes };
-    assert_eq!(read.step(Event::Read(Ok(gone))), [Effect::Expired]);
+fn a_tombstone_collected_before_it_is_read_expires_the_marker_unless_that_is_lasting() {
+    let nothing = Effect::Emit(ChangedPage { items: Vec::new(), is_last: true });
+    for (seen, effect) in [(marker(), Effect::Expired), (marker().lasting(), nothing)] {
+        let mut read = read_since(seen);
+        read.next_page();
+        let hashes = NODES.iter().map(|node| (*node, BTreeMap::new())).collect();
+        let items = Vec::new();
+        let differing = Vec::new();
+        let gone = ItemsRead { items, upto: None, differing, clock: Context::empty(), hashes };
+        assert_eq!(read.step(Event::Read(Ok(gone))), [effect]);
+    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
 use std::sync::Arc;
-use troupe_base::ids::{SortKey, WriterId};
+use troupe_base::ids::{NodeId, SortKey, WriterId};
 use troupe_causality::{CLOSED, Context, Item, Value};
 use troupe_shard::clock::{Moment, PeerSide};
 use troupe_shard::message::{MergeAnswer, MergeRequest};
@@ -145,6 +145,19 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
     });
 }
 
+/// The end of a round of anti-entropy that has brought everything that `clock` covers.
+pub(crate) fn round_with(peer: NodeId, clock: Context) -> RoundEnd {
+    RoundEnd {
+        began: Moment(1),
+        side: PeerSide { peer, writer: WriterId(0), committed: 0, is_complete: true, finished: 0 },
+        register: Default::default(),
+        others: [peer].into(),
+        under_way: [].into(),
+        is_answer: false,
+        clock,
+    }
+}
+
 #[test]
 fn replicas_acknowledge_writes_whichever_writers_each_has_closed() {
     with_cluster(async |cluster| {
@@ -153,17 +166,8 @@ fn replicas_acknowledge_writes_whichever_writers_each_has_closed() {
         cluster.sever(2);
         for (at, closed) in [(0, 1..100), (1, 1..100), (1, 100..110), (0, 105..120)] {
             let node = &cluster.nodes[at];
-            let peer = cluster.nodes[2].id;
             let pairs = closed.clone().map(|writer| (WriterId(writer), CLOSED)).collect();
-            let end = RoundEnd {
-                began: Moment(1),
-                side: PeerSide { peer, writer: WriterId(0), committed: 0, is_complete: true, finished: 0 },
-                register: Default::default(),
-                others: [peer].into(),
-                under_way: [].into(),
-                is_answer: false,
-                clock: Context::from_ascending(pairs).expect("they ascend"),
-            };
+            let end = round_with(cluster.nodes[2].id, Context::from_ascending(pairs).expect("they ascend"));
             node.shards.round_is_stored(shard, end).await.expect("the shard runs");
             for write in 0..3 {
                 let key = format!("{at} {closed:?} {write}");

@@ -2,7 +2,7 @@
 
 use super::follower::list_feed;
 use crate::queues::simulate_with_limits;
-use futures_util::future::join_all;
+use crate::writes::round_with;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
@@ -12,16 +12,18 @@ use troupe_base::clock::wall_now;
 use troupe_base::ids::{SortKey, WriterId};
 use troupe_base::mutation::Mutation;
 use troupe_causality::{SeenMarker, Value};
-use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason, Stage};
-use troupe_shard::ShardLimits;
+use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
+use troupe_shard::{Removal, ShardLimits};
 use troupe_store::Position;
 use troupe_test_engines::{BUCKET, Cluster, partition, texts};
 
 const DELAY: Duration = Duration::from_secs(8);
 const ITEMS: usize = 24;
+const KEYS_MAX: usize = 100;
 
 /// Four such values lie between two positions, and a page has 30.
 const PADDING: usize = 8500;
+const PAGES_MAX: usize = 1000;
 
 fn simulate<T: Send + 'static>(
     replicas: u8,
@@ -58,14 +60,32 @@ impl Store {
         };
     }
 
-    /// Lets the delay pass, and raises the horizon over every tombstone.
+    /// Lets the delay pass, and collects every tombstone.
     async fn expire(&self) {
         sleep(Duration::from_secs(1)).await;
         let upto = Position(wall_now().0);
         sleep(DELAY).await;
-        let nodes = self.cluster.nodes[..self.replicas].iter();
-        let raised = nodes.map(|node| node.shards.allow_collection(partition("pk").shard(), upto, false));
-        join_all(raised).await.into_iter().for_each(|raised| raised.expect("the shard runs"));
+        for at in 0..self.replicas {
+            let shards = &self.cluster.nodes[at].shards;
+            shards.allow_collection(partition("pk").shard(), upto, false).await.expect("the shard runs");
+            for key in (0..KEYS_MAX).map(|key| format!("{key:03}")) {
+                self.collect(at, &key).await;
+            }
+        }
+    }
+
+    /// Removes the row from a replica if it is a tombstone, which a round of anti-entropy has first found everywhere.
+    async fn collect(&self, at: usize, key: &str) {
+        let held = self.cluster.held_of(at, "pk", key);
+        if held.sibling_count() == 0 || !held.is_tombstone() {
+            return;
+        }
+        let (shards, shard) = (&self.cluster.nodes[at].shards, partition("pk").shard());
+        let round = round_with(self.cluster.nodes[self.replicas].id, held.token_context());
+        shards.round_is_stored(shard, round).await.expect("the shard runs");
+        let rows = vec![(partition("pk"), SortKey::new(key).expect("it is short"))];
+        shards.remove(shard, Removal::Collected, rows).await.expect("the disk works");
+        assert_eq!(self.cluster.held_of(at, "pk", key).sibling_count(), 0, "{key} is collected");
     }
 
     /// Has some replicas say that they were restored just now.
@@ -84,15 +104,15 @@ struct Device<P> {
     position: P,
     resets: Vec<ResetReason>,
     items: usize,
-    /// Whether it ignores tombstones, as if they had been collected.
-    misses_deletions: bool,
 }
 
 impl<P: Clone + Send> Device<P> {
     /// Applies events until `Ready`, and returns whether that was among the first `events_max`.
     async fn receive(&mut self, mut feed: impl Feed<Position = P>, mut events_max: usize) -> bool {
         let mut is_ready = false;
+        let mut pages = 0..PAGES_MAX;
         while !is_ready && events_max > 0 {
+            pages.next().expect("the feed makes progress");
             let mut apply = |event: FeedEvent<'_, P>| {
                 if events_max > 0 {
                     events_max -= 1;
@@ -112,9 +132,7 @@ impl<P: Clone + Send> Device<P> {
                 self.resets.push(reason);
                 self.position = position.clone();
             }
-            FeedEvent::Item(_, key, item) if item.is_tombstone() => {
-                self.copy.retain(|held, _| held != key || self.misses_deletions);
-            }
+            FeedEvent::Item(_, key, item) if item.is_tombstone() => _ = self.copy.remove(key),
             FeedEvent::Item(_, key, item) => {
                 self.items += 1;
                 self.copy.insert(key.to_owned(), texts(item).concat().trim().to_owned());
@@ -187,7 +205,6 @@ fn a_device_that_prunes_gets_only_what_changed_and_another_one_an_expired_reset(
             for (prunes, device) in &mut devices {
                 device.connect(&store, 0, *prunes, usize::MAX).await;
                 device.items = 0;
-                device.misses_deletions = true;
             }
             for (key, number) in [(0, None), (5, Some(1)), (40, None), (3 * ITEMS - 1, None), (99, Some(1))] {
                 store.write(key, number).await;
@@ -244,20 +261,14 @@ fn is_whole_at_every_ready(seed: u64, mutation: Option<Mutation>) -> bool {
             for _ in 0..random.random_range(0..5) {
                 store.write(random.random_range(0..2 * ITEMS), random.random_bool(0.7).then_some(step)).await;
             }
-            let is_pruning = |device: &Device<PartitionPositions>| {
-                device.position.iter().any(|(_, position)| position.stage == Stage::Pruning(None))
-            };
             if random.random_bool(0.2) {
                 store.expire().await;
-                // From here until it has pruned, no tombstone need reach it.
-                device.misses_deletions = prunes && is_pruning(&device);
             }
             let node = random.random_range(0..=store.replicas);
             let events_max = if step == 1 { usize::MAX } else { random.random_range(1..12) };
             if device.connect(&store, node, prunes, events_max).await && device.copy != store.items {
                 return false;
             }
-            device.misses_deletions = false;
         }
         !prunes || device.resets == [ResetReason::New]
     })
