@@ -47,7 +47,9 @@ fn unproven_put(client: &Client) -> Request {
 
 #[test]
 fn bodies_that_never_come_lock_nobody_out_with_or_without_a_secret() {
-    let node = small_node();
+    // What the attacker and the strangers leave must also hold the newcomers whose end a busy node has yet to notice.
+    let places = 4 * PLACES;
+    let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", &places.to_string())]);
     let attacker = node.client().once();
     let tenant = another_tenant(&node);
     let mut idle = Connection::open_at(node.addr).unwrap();
@@ -55,7 +57,7 @@ fn bodies_that_never_come_lock_nobody_out_with_or_without_a_secret() {
     let signed = attacker.credentials.sign(attacker.put_request("pk", "sk", None, "never"));
     for (name, put) in [("bodies with a key id", unproven_put(&attacker)), ("signed bodies", signed)] {
         newcomers_during(name, node.addr, &index(&tenant), || {
-            flood::send(node.addr, &put.head(), 3 * PLACES)
+            flood::send(node.addr, &put.head(), 3 * places)
         });
         idle.call(&index(&tenant)).expect("the idle connection was kept").expect(200);
     }
