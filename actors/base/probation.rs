@@ -9,24 +9,28 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Probation {
     term: Duration,
-    ends: Option<Instant>,
+    last: Option<Instant>,
     failures: u32,
 }
 
 impl Probation {
     pub fn fail(&mut self, now: Instant) {
         let [first, longest] = PROBATION_S.map(Duration::from_secs);
-        if self.failures(now) == 0 {
-            let is_relapse = self.ends.is_some_and(|ends| now < ends + longest);
+        self.failures = self.failures(now).saturating_add(1);
+        if self.failures == 1 {
+            let is_relapse = self.last.is_some_and(|last| now < last + self.term + longest);
             self.term = if is_relapse { longest.min(2 * self.term) } else { first };
         }
-        self.failures = self.failures(now).saturating_add(1);
-        self.ends = Some(now + self.term);
+        self.last = Some(now);
     }
 
     /// The failures since the probation began; 0 once it is over.
     pub fn failures(&self, now: Instant) -> u32 {
-        let is_running = self.ends.is_some_and(|ends| now < ends) && !is_on(Mutation::FailuresForgotten);
-        if is_running { self.failures } else { 0 }
+        self.failed_at(now).map_or(0, |_| self.failures)
+    }
+
+    /// The time of the last of them.
+    pub fn failed_at(&self, now: Instant) -> Option<Instant> {
+        self.last.filter(|last| now < *last + self.term && !is_on(Mutation::FailuresForgotten))
     }
 }

@@ -378,9 +378,11 @@ impl Transport for MemoryNode {
                 node.pinged = (node.services.commit_ms(), now);
             }
         }
-        // The bulk link of a peer on probation keeps failing in a tunnel.
+        // The bulk link of a peer on probation keeps failing in a tunnel, each time after a ping's timeout.
+        let is_due = |failed_at| now >= failed_at + Duration::from_millis(PING_TIMEOUT_MS);
         let tunnels = inner.pairs.values_mut().filter(|pair| pair.packet_bytes_max.is_some());
-        tunnels.filter(|pair| pair.probation.failures(now) > 0).for_each(|pair| pair.probation.fail(now));
+        let due = tunnels.filter(|pair| pair.probation.failed_at(now).is_some_and(is_due));
+        due.for_each(|pair| pair.probation.fail(now));
         let others = inner.nodes.iter().filter(|(id, _)| **id != self.id);
         let states = others.map(|(id, node)| {
             let delay = |path| inner.paths.get(&path).map_or(Duration::ZERO, |faults| faults.delay);

@@ -115,34 +115,34 @@ impl Router {
 
     /// The replicas that may lead the shard's transactions and can be reached, if only through a [relay](Router::relay_to),
     /// in the order in which all nodes try them. The fit ones come first, then those with a slow disk, those whose links
-    /// were lost lately (the more often, the later), and those that have stopped answering pings.
+    /// were lost lately (the latest last), and those that have stopped answering pings.
     pub fn leaders(&self, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
         let links = self.peers.links();
         let set = layout.read_set(shard);
         let now = monotonic_now();
-        let losses = |node: &NodeId| match links.get(node) {
-            _ if *node == self.node => 0,
-            Some(link) if link.is_up => link.probation.failures(now),
-            Some(_) | None => u32::MAX,
+        let lost_at = |node: &NodeId| match links.get(node) {
+            _ if *node == self.node => None,
+            Some(link) if link.is_up => link.probation.failed_at(now),
+            Some(_) | None => Some(now),
         };
         // The others distrust the same links, and so this node ranks itself as they do.
         let suffices =
-            |max: &u32| set.nodes.iter().filter(|node| losses(node) <= *max).count() >= set.majority();
-        let own_losses = set.nodes.iter().map(losses).filter(suffices).min().unwrap_or(u32::MAX);
+            |max: &_| set.nodes.iter().filter(|node| lost_at(node) <= *max).count() >= set.majority();
+        let own_loss = set.nodes.iter().map(lost_at).filter(suffices).min().unwrap_or(Some(now));
         let mut ranked = Vec::new();
         for leader in layout.leaders(shard) {
             let is_own = leader == self.node;
-            let is_direct = if is_own { own_losses == 0 } else { is_working(&links, leader) };
+            let is_direct = if is_own { own_loss.is_none() } else { is_working(&links, leader) };
             // Leading beside a better leader would slow both down.
             if !is_direct && !is_own && ranked.iter().all(|((rank, _), _)| *rank > 0) {
                 self.seek_relay(leader, &set.nodes, &links);
             }
             let rank = match links.get(&leader) {
                 _ if is_direct || self.relay_to(leader).is_some() => {
-                    (u8::from(self.is_slow(leader, set, &links)), 0)
+                    (u8::from(self.is_slow(leader, set, &links)), None)
                 }
-                _ if is_own => (2, own_losses),
-                Some(link) if link.is_up => (2 + u8::from(link.is_suspected), losses(&leader)),
+                _ if is_own => (2, own_loss),
+                Some(link) if link.is_up => (2 + u8::from(link.is_suspected), lost_at(&leader)),
                 Some(_) | None => continue,
             };
             ranked.push((rank, leader));
@@ -151,7 +151,6 @@ impl Router {
         ranked.into_iter().map(|(_, leader)| leader).collect()
     }
 
-    /// Whether this node is the first of [`Router::leaders`].
     pub fn is_first_leader(&self, shard: ShardIndex) -> bool {
         self.leaders(&self.layout(), shard).first() == Some(&self.node)
     }

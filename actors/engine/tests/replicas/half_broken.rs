@@ -146,18 +146,18 @@ fn a_leader_behind_a_tunnel_that_drops_large_packets_leads_last() {
 }
 
 #[test]
-fn of_links_that_are_all_on_probation_those_that_keep_failing_come_last() {
+fn of_links_that_are_all_on_probation_the_one_that_failed_last_comes_last() {
     for seed in 0..seeds(3) {
         let observed = simulate(3, None, async move |cluster| {
             let [one, other] = [1, 2].map(|place| cluster.nodes[cluster.leaders()[place]].id);
-            // Two relapses make the probation between the sound replicas outlast the run.
-            for pause_s in [0, PROBATION_S[0] + 1, 2 * PROBATION_S[0] + 1] {
+            // Two relapses make the probation between the sound replicas outlast the run, and it counts three losses.
+            for pause_s in [0, PROBATION_S[0] + 1, 2 * PROBATION_S[0] + 1, 1, 1] {
                 sleep(Duration::from_secs(pause_s)).await;
                 cluster.network.flap(one, other);
             }
             play(&cluster, Trouble::Tunnel, seed).await
         });
-        assert!(observed.settled <= GAP_MAX / 10 && observed.unknown <= 2, "seed {seed}: {observed:?}");
+        assert!(observed.settled <= GAP_MAX / 10 && observed.unknown <= 1, "seed {seed}: {observed:?}");
     }
 }
 
