@@ -152,6 +152,10 @@ async fn no_backup_is_added_to_a_disk_that_lacks_what_it_needs() {
                 match if is_continuous { world.ship(usize::MAX).await } else { world.create().await } {
                     Ok(_) => {}
                     Err(BackupError::Missing(_) | BackupError::LeaseLapsed) => noticed += 1,
+                    // The copy is older than the repository. The operator begins anew on it.
+                    Err(BackupError::Vanished(_)) => {
+                        world.repository.claim(cluster.id, false).await.unwrap();
+                    }
                     Err(error) => panic!("seed {seed}: {error}"),
                 }
             }
