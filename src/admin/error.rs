@@ -144,7 +144,6 @@ impl AdminError {
         self.kind().0
     }
 
-    /// The response to a request for `path`.
     pub(super) fn response(&self, region: &str, path: &str) -> HttpResponse {
         let (status, code) = self.kind();
         if status == StatusCode::FORBIDDEN {

@@ -95,7 +95,6 @@ pub struct PollQuorums {
 }
 
 impl PollQuorums {
-    /// The sets of a shard.
     pub fn of(layout: &Layout, shard: ShardIndex) -> PollQuorums {
         PollQuorums { read: layout.read_set(shard).clone(), others: layout.other_sets(shard) }
     }

@@ -16,8 +16,8 @@ use tokio::task::JoinHandle;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::{
-    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, LARGE_PACKET_BYTES, RELAY_KEPT_MS, RELAY_PROBE_MS,
-    REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS,
+    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, LARGE_PACKET_BYTES, PING_TIMEOUT_MS, RELAY_KEPT_MS,
+    RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS,
 };
 use troupe_base::lock;
 use troupe_base::mutation::{Mutation, is_on};
@@ -129,6 +129,8 @@ impl Router {
         let suffices =
             |max: &_| set.nodes.iter().filter(|node| lost_at(node) <= *max).count() >= set.majority();
         let own_loss = set.nodes.iter().map(lost_at).filter(suffices).min().unwrap_or(Some(now));
+        // One fault ends several links at about the same time.
+        let same_fault = own_loss.map(|at| at + Duration::from_millis(PING_TIMEOUT_MS));
         let mut ranked = Vec::new();
         for leader in layout.leaders(shard) {
             let is_own = leader == self.node;
@@ -141,8 +143,10 @@ impl Router {
                 _ if is_direct || self.relay_to(leader).is_some() => {
                     (u8::from(self.is_slow(leader, set, &links)), None)
                 }
-                _ if is_own => (2, own_loss),
-                Some(link) if link.is_up => (2 + u8::from(link.is_suspected), lost_at(&leader)),
+                _ if is_own => (2, same_fault),
+                Some(link) if link.is_up => {
+                    (2 + u8::from(link.is_suspected), lost_at(&leader).max(same_fault))
+                }
                 Some(_) | None => continue,
             };
             ranked.push((rank, leader));

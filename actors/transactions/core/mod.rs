@@ -240,7 +240,6 @@ impl Decision {
         (decision, effects)
     }
 
-    /// Handles one event.
     pub fn step(&mut self, now: LeaderTime, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         let is_voting = matches!(self.phase, Phase::Prepare { .. } | Phase::Accept(..));

@@ -78,7 +78,6 @@ pub enum PolicyError {
 }
 
 impl Policy {
-    /// Reads a session token.
     pub fn parse(session_token: &str) -> Result<Policy, PolicyError> {
         if session_token.len() > SESSION_TOKEN_BYTES_MAX {
             return Err(PolicyError::Encoding);

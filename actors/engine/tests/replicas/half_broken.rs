@@ -162,6 +162,22 @@ fn of_links_that_are_all_on_probation_the_one_that_failed_last_comes_last() {
 }
 
 #[test]
+fn a_node_whose_links_have_all_just_returned_keeps_the_order_of_the_leaders() {
+    simulate(3, None, async move |cluster| {
+        let leaders = cluster.leaders();
+        let [first, second, last] = [0, 1, 2].map(|place| &cluster.nodes[leaders[place]]);
+        for peer in [last, first] {
+            cluster.network.flap(second.id, peer.id);
+            sleep(Duration::from_secs(1)).await;
+        }
+        set(&cluster, leaders[0]).await.expect("all are sound");
+        let before = leader(&cluster);
+        set(&cluster, leaders[1]).await.expect("all are sound");
+        assert_eq!(leader(&cluster), before);
+    });
+}
+
+#[test]
 fn disks_that_are_all_slow_move_no_leader_for_good() {
     for (ms, seed) in [300, 800].into_iter().flat_map(|ms| (0..seeds(3)).map(move |seed| (ms, seed))) {
         let observed = run(Trouble::SlowDisks(ms), seed, None);

@@ -23,7 +23,6 @@ const JSON: &str = "application/json";
 const OCTETS: &str = "application/octet-stream";
 
 impl Accept {
-    /// What a request accepts.
     pub(crate) fn of(head: &HttpRequest) -> Result<Accept, NotAcceptable> {
         Accept::parse(head.headers().get_all(ACCEPT).filter_map(|value| value.to_str().ok()))
     }

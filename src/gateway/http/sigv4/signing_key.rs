@@ -26,7 +26,6 @@ impl SigningKey {
         Self(key)
     }
 
-    /// The signature of a string to sign.
     pub(super) fn sign(&self, string_to_sign: &[u8]) -> [u8; 32] {
         bytes_of(hmac::sign(&self.0, string_to_sign))
     }
