@@ -80,7 +80,8 @@ impl Store {
         if held.sibling_count() == 0 || !held.is_tombstone() {
             return;
         }
-        let (shards, shard) = (&self.cluster.nodes[at].shards, partition("pk").shard());
+        let shards = &self.cluster.nodes[at].shards;
+        let shard = partition("pk").shard();
         let round = round_with(self.cluster.nodes[self.replicas].id, held.token_context());
         shards.round_is_stored(shard, round).await.expect("the shard runs");
         let rows = vec![(partition("pk"), SortKey::new(key).expect("it is short"))];
